@@ -44,12 +44,11 @@ pub(crate) use changes::{
     CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, PortArgs, RenameArgs, TagArgs, UpdateContainerArgs,
 };
 pub(crate) use compose::{
-    ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs,
-    ComposePsArgs, ComposePullArgs, ConfigArgs, CreateArgs, CreationArgs, DownArgs, ProjectsArgs, UpArgs,
+    ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,
+    ComposePullArgs, ConfigArgs, CreateArgs, CreationArgs, DownArgs, ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
-    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs,
-    ScaleArgs,
+    ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
 };
 pub(crate) use compose_run::{ComposeExecArgs, ComposeRunArgs};
 pub(crate) use containers::{
@@ -58,27 +57,25 @@ pub(crate) use containers::{
 pub(crate) use dns::DnsFlags;
 pub(crate) use groups::{
     ContainerArgs, ContainerCommand, DockerCommand, ImageArgs, ImageCommand, InfoArgs, ListArgs, NamesArgs,
-    NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand,
-    SystemPruneArgs, VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand, SystemPruneArgs,
+    VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 pub(crate) use hosts::{
     ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, RebalanceArgs, StrategyName,
 };
 pub(crate) use keys::{
-    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, LockArgs,
-    LookupArgs, LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs,
-    StoreClientFlags, TreeArgs, UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
+    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, LockArgs, LookupArgs,
+    LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs, StoreClientFlags, TreeArgs,
+    UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
 };
 pub(crate) use machine::{
-    DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNames,
-    MachineScpArgs, UserShell,
+    DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNames, MachineScpArgs,
+    UserShell,
 };
 pub(crate) use notify::{HookUrl, NotifyArgs};
 pub(crate) use operations::{BackupArgs, ProxyArgs, RestoreArgs};
 pub(crate) use register::{RegisterArgs, ServiceAddress, ServiceCheck, ServiceFlags};
-pub(crate) use registry::{
-    HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs, PushArgs, SaveArgs, SearchArgs,
-};
+pub(crate) use registry::{HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, PullArgs, PushArgs, SaveArgs, SearchArgs};
 pub(crate) use run::ExtraRunArgs;
 pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, StoreArgs, StoreFlags};
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
@@ -122,13 +119,7 @@ pub(crate) struct GlobalFlags {
     #[arg(long, global = true, value_name = "DOMAIN", help_heading = "Connections")]
     pub(crate) discovery_srv: Option<String>,
     /// DNS server for the SRV lookup; defaults to those in /etc/resolv.conf
-    #[arg(
-        long,
-        global = true,
-        env,
-        value_name = "IP:PORT",
-        help_heading = "Connections"
-    )]
+    #[arg(long, global = true, env, value_name = "IP:PORT", help_heading = "Connections")]
     pub(crate) dns_server: Option<SocketAddr>,
     /// Engine address: unix:///path or tcp://host:port, the latter usually with --tlsverify
     #[arg(
@@ -300,10 +291,7 @@ mod tests {
         "write-timeout=BERTH_PROXY_WRITE_TIMEOUT",
     ];
 
-    fn collect_irregular_env_vars(
-        command: &clap::Command,
-        irregular: &mut std::collections::BTreeSet<String>,
-    ) {
+    fn collect_irregular_env_vars(command: &clap::Command, irregular: &mut std::collections::BTreeSet<String>) {
         for flag in command.get_arguments() {
             let (long, variable) = (flag.get_long().unwrap_or_default(), flag.get_env());
             let Some(variable) = variable.map(|name| name.to_string_lossy()) else {

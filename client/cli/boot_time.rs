@@ -6,8 +6,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::time::{
-    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
-    timerfd_create, timerfd_settime,
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime, timerfd_create,
+    timerfd_settime,
 };
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -31,10 +31,7 @@ impl BootTime {
 
     /// A timerfd that becomes readable at this instant.
     pub(crate) fn timer(self) -> io::Result<OwnedFd> {
-        let timer = timerfd_create(
-            TimerfdClockId::Boottime,
-            TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
-        )?;
+        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         let once = Itimerspec {
             it_interval: Timespec::default(),
             it_value: Timespec::try_from(self.0).map_err(io::Error::other)?,

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    date_time_ymd,
 };
 
 use crate::args::{CertArgs, CertCommand, LeafArgs};
@@ -44,10 +44,7 @@ pub(crate) fn run(args: CertArgs) -> Outcome {
         CertCommand::Peer(args) => create_leaf(
             &args,
             "peer",
-            &[
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ],
+            &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
         ),
     };
     let files = created.map_err(|error| Failure::new(crate::exit::FAILED, error))?;
@@ -85,11 +82,7 @@ impl CertFiles {
 
 /// Creates a file with mode 0600; fails if it already exists.
 fn create_private_file(path: &Path, text: &str) -> anyhow::Result<()> {
-    let created = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path);
+    let created = File::options().write(true).create_new(true).mode(0o600).open(path);
     let mut file = match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             bail!("{} already exists and will not be overwritten", path.display())
@@ -128,20 +121,14 @@ fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Ve
     } else {
         create_ca(dir, CA_NAME, CA_DAYS)?
     };
-    let read =
-        |path: &Path| read_text_file(path).with_context(|| format!("cannot read CA file {}", path.display()));
-    let pair =
-        KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is not a valid key", key.display()))?;
+    let read = |path: &Path| read_text_file(path).with_context(|| format!("cannot read CA file {}", path.display()));
+    let pair = KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is not a valid key", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&read(&cert)?, pair);
     let issuer = issuer.with_context(|| format!("{} is not a valid CA certificate", cert.display()))?;
     Ok((issuer, created))
 }
 
-fn create_leaf(
-    args: &LeafArgs,
-    kind: &str,
-    uses: &[ExtendedKeyUsagePurpose],
-) -> anyhow::Result<Vec<PathBuf>> {
+fn create_leaf(args: &LeafArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<Vec<PathBuf>> {
     let name = args.name.as_deref().unwrap_or(kind);
     if name == CA_FILE_STEM || name.ends_with("-key") || name.starts_with('.') || name.contains('/') {
         bail!("--name {name:?}: not usable as a file name");
@@ -192,10 +179,7 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
     let (cert, key) = (pair.cert, dir.join("key.pem"));
     if !cert.exists() || !key.exists() {
         create_private_dir(dir)?;
-        let both = [
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        let both = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let mut params = params(hosts.to_vec(), &both)?;
         set_name_and_validity(&mut params, "berth", SELF_SIGNED_DAYS)?;
         let key_pair = KeyPair::generate()?;

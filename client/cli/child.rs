@@ -34,8 +34,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
-    socketpair,
+    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg, socketpair,
 };
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
@@ -97,12 +96,7 @@ impl Child {
         variables: &[(&str, String)],
         lease: Option<Lease>,
     ) -> Result<Self, Failure> {
-        let (ours, theirs) = socketpair(
-            AddressFamily::UNIX,
-            SocketType::SEQPACKET,
-            SocketFlags::CLOEXEC,
-            None,
-        )?;
+        let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         send_stdin_and_lease(&ours, lease)?;
         if lease.is_some() {
             // If the guard is killed, its descendants are reparented to this process.
@@ -179,8 +173,7 @@ impl Child {
             }
             None if self.lease.get().is_some() => {
                 kill_descendants().await;
-                let text =
-                    "the command's guard process exited or is not responding: all processes were killed";
+                let text = "the command's guard process exited or is not responding: all processes were killed";
                 Err(Failure::new(FAILED, anyhow::Error::msg(text)))
             }
             None => {

@@ -58,17 +58,13 @@ fn add_completer(argument: Arg) -> Arg {
         "KEY" | "KEYS" => argument.add(ArgValueCompleter::new(keys)),
         "KEY|CONTAINER" => argument.add(ArgValueCompleter::new(keys_or_containers)),
         "NAME" if argument.get_id() == "service" => argument.add(ArgValueCandidates::new(services)),
-        "NAME" if argument.get_id() == "names" => {
-            argument.add(ArgValueCandidates::new(containers_and_images))
-        }
+        "NAME" if argument.get_id() == "names" => argument.add(ArgValueCandidates::new(containers_and_images)),
         _ => argument,
     }
 }
 
 /// Fetches completion candidates; returns none on error or timeout.
-fn fetch_candidates(
-    names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>,
-) -> Vec<CompletionCandidate> {
+fn fetch_candidates(names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>) -> Vec<CompletionCandidate> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Parse a dummy command to pick up the settings from the environment and the config file.
     let cli = Cli::try_parse_from(["berth", "version"]);
@@ -88,9 +84,7 @@ fn containers() -> Vec<CompletionCandidate> {
         };
         let rows = client(&cli.global)?.list(&all).await?;
         let names = rows.into_iter().flat_map(|row| row.names);
-        Ok(names
-            .map(|name| name.trim_start_matches('/').to_owned())
-            .collect())
+        Ok(names.map(|name| name.trim_start_matches('/').to_owned()).collect())
     })
 }
 

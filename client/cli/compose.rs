@@ -13,9 +13,7 @@ mod up;
 
 use std::collections::BTreeMap;
 
-use berth_compose::{
-    ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_of,
-};
+use berth_compose::{ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_of};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use tokio::task::JoinSet;
 
@@ -102,9 +100,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         | ComposeCommand::Version(_)
         | ComposeCommand::Top(_)
         | ComposeCommand::Port(_)
-        | ComposeCommand::Events(_)) => {
-            on_existing(global, ProjectContext::new(client, &load_options)?, command).await
-        }
+        | ComposeCommand::Events(_)) => on_existing(global, ProjectContext::new(client, &load_options)?, command).await,
     }
 }
 
@@ -116,11 +112,7 @@ async fn on_existing(global: &GlobalFlags, context: ProjectContext, command: Com
         ComposeCommand::Logs(args) => logs::logs(&context, &args).await,
         ComposeCommand::Exec(args) => sessions::exec(global, &context, &args).await,
         ComposeCommand::Start(args) => context.apply(&args.services, ContainerAction::Start, None).await,
-        ComposeCommand::Stop(args) => {
-            context
-                .apply(&args.services, ContainerAction::Stop, args.timeout)
-                .await
-        }
+        ComposeCommand::Stop(args) => context.apply(&args.services, ContainerAction::Stop, args.timeout).await,
         ComposeCommand::Restart(args) => {
             context
                 .apply(&args.services, ContainerAction::Restart, args.timeout)
@@ -207,11 +199,7 @@ impl ProjectContext {
             ..load_options.clone()
         };
         let variable = std::env::var("COMPOSE_PROJECT_NAME").ok();
-        let named = load_options
-            .name
-            .clone()
-            .or(variable)
-            .filter(|name| !name.is_empty());
+        let named = load_options.name.clone().or(variable).filter(|name| !name.is_empty());
         let project = match (Project::load(&all, &LocalEnvironment), named) {
             (Ok(project), _) => Some(project),
             (Err(ComposeError::NoFile(_)), Some(name)) => {
@@ -223,15 +211,8 @@ impl ProjectContext {
             }
             (Err(error), _) => return Err(error.into()),
         };
-        let name = project
-            .as_ref()
-            .map(|project| project.name.clone())
-            .unwrap_or_default();
-        Ok(Self {
-            client,
-            name,
-            project,
-        })
+        let name = project.as_ref().map(|project| project.name.clone()).unwrap_or_default();
+        Ok(Self { client, name, project })
     }
 
     async fn resources(&self) -> Result<ExistingResources, Failure> {
@@ -266,10 +247,7 @@ impl ProjectContext {
         let resources = self.resources().await?;
         self.check_services(services, &resources)?;
         let plan = Plan::on_existing(&resources, self.project.as_ref(), services, ContainerAction::Kill);
-        PlanExecutor::new(&self.client)
-            .signal(signal)
-            .execute(plan)
-            .await?;
+        PlanExecutor::new(&self.client).signal(signal).execute(plan).await?;
         Ok(0)
     }
 }
@@ -300,10 +278,7 @@ async fn fetch_resources(
 }
 
 /// Maps image names to IDs, omitting images that are not present locally.
-async fn image_ids(
-    client: &EngineClient,
-    project: Option<&Project>,
-) -> Result<BTreeMap<String, String>, SdkError> {
+async fn image_ids(client: &EngineClient, project: Option<&Project>) -> Result<BTreeMap<String, String>, SdkError> {
     let mut tasks = JoinSet::new();
     let mut ids = BTreeMap::new();
     for service in project.into_iter().flat_map(|project| project.services.values()) {

@@ -145,12 +145,7 @@ fn with_default(arg: Arg, value: String) -> Arg {
 }
 
 /// Parses a config file into pairs of flag ID and value, in command-line syntax.
-fn settings(
-    command: &Command,
-    server: &str,
-    file: &Path,
-    text: &str,
-) -> Result<Vec<(String, String)>, String> {
+fn settings(command: &Command, server: &str, file: &Path, text: &str) -> Result<Vec<(String, String)>, String> {
     let at = |span: Range<usize>, what: &str| {
         let before = text.get(..span.start).unwrap_or(text);
         let line = before.matches('\n').count() + 1;
@@ -169,8 +164,7 @@ fn settings(
             args.find(|arg| arg.get_long() == Some(name) && !arg.is_hide_set())
         });
         let arg = arg.filter(|_| !COMMAND_LINE_ONLY_FLAGS.contains(&name));
-        let arg =
-            arg.ok_or_else(|| at(key.span(), &format!("{name}: berth {server} has no such setting")))?;
+        let arg = arg.ok_or_else(|| at(key.span(), &format!("{name}: berth {server} has no such setting")))?;
         let invalid = |reason: &str| at(value.span(), &format!("{name}: {reason}"));
         let value = to_flag_value(value.get_ref(), arg).map_err(invalid)?;
         validate_value(arg, &value).map_err(|reason| invalid(&reason))?;
@@ -195,11 +189,9 @@ pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'
             });
             Ok(items.collect::<Result<Vec<_>, &str>>()?.join(","))
         }
-        DeValue::Integer(_)
-        | DeValue::Float(_)
-        | DeValue::Boolean(_)
-        | DeValue::Datetime(_)
-        | DeValue::Table(_) => Err("it must be a string, a number, or a list of strings"),
+        DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_) | DeValue::Datetime(_) | DeValue::Table(_) => {
+            Err("it must be a string, a number, or a list of strings")
+        }
     }
 }
 
@@ -274,11 +266,7 @@ mod tests {
                 "\nnam = \"a\"",
                 "f line 2: nam: berth store has no such setting",
             ),
-            (
-                "store",
-                "ttl = 5",
-                "f line 1: ttl: berth store has no such setting",
-            ),
+            ("store", "ttl = 5", "f line 1: ttl: berth store has no such setting"),
             (
                 "store",
                 "config = \"x\"",

@@ -11,10 +11,7 @@ use crate::args::etcd::Setting;
 use crate::config_file;
 
 /// Nested groups, each with the prefix that turns its keys into flag names.
-const GROUPS: [(&str, &str); 2] = [
-    ("client-transport-security", ""),
-    ("peer-transport-security", "peer-"),
-];
+const GROUPS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
 /// A colon behind a private-use character, which makes libyaml read it as part of a string.
 const MARKED_COLON: &str = "\u{e000}:";
@@ -93,10 +90,7 @@ impl<'a> Tokens<'a> {
                     value, style, anchor, ..
                 } => {
                     let null = style == ScalarStyle::Plain && is_null(&value);
-                    (
-                        Token::Text((!null).then(|| value.replace(MARKED_COLON, ":"))),
-                        anchor,
-                    )
+                    (Token::Text((!null).then(|| value.replace(MARKED_COLON, ":"))), anchor)
                 }
                 EventData::SequenceStart { anchor, .. } => (Token::List, anchor),
                 EventData::MappingStart { anchor, .. } => (Token::Mapping, anchor),
@@ -185,9 +179,7 @@ impl Reader<'_> {
                 Token::List => self.tokens.list(&key)?,
                 Token::Mapping if group.is_none() => {
                     let Some(group) = GROUPS.into_iter().find(|(name, _)| *name == key) else {
-                        return self
-                            .tokens
-                            .error(&format!("{key}: there is no such group of settings"));
+                        return self.tokens.error(&format!("{key}: there is no such group of settings"));
                     };
                     self.mapping(Some(group))?;
                     continue;
@@ -202,11 +194,7 @@ impl Reader<'_> {
             if self.settings.iter().any(|setting| setting.name == name) {
                 return self.tokens.error(&format!("{key}: it is given twice"));
             }
-            self.settings.push(Setting {
-                name,
-                value,
-                location,
-            });
+            self.settings.push(Setting { name, value, location });
         }
     }
 }
@@ -307,10 +295,7 @@ mod tests {
     fn errors_name_the_key_and_line() {
         for (text, expected) in [
             ("name: a\nname: b", "f line 2: name: it is given twice"),
-            (
-                "a: &x 1\nb: *x",
-                "f line 1: anchors and aliases are not supported",
-            ),
+            ("a: &x 1\nb: *x", "f line 1: anchors and aliases are not supported"),
             ("- a", "f line 1: settings are lines of NAME: VALUE"),
             ("just text", "f line 1: settings are lines of NAME: VALUE"),
             ("x:\n  y: 1", "f line 2: x: there is no such group of settings"),
@@ -344,8 +329,7 @@ mod tests {
 
     #[test]
     fn malformed_input_never_panics() {
-        let sample =
-            "name: 'a'\nlist: [x, \"y\", {z: 1}]\nclient-transport-security:\n  - a\n? b\n: &c !t |\n  d\n";
+        let sample = "name: 'a'\nlist: [x, \"y\", {z: 1}]\nclient-transport-security:\n  - a\n? b\n: &c !t |\n  d\n";
         for start in 0..sample.len() {
             for end in start..=sample.len() {
                 drop(read(&sample[start..end]));

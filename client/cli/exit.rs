@@ -118,10 +118,7 @@ mod tests {
             start_failure(engine_error(r#"exec: "x": executable file not found in $PATH"#)).code,
             127
         );
-        assert_eq!(
-            start_failure(engine_error("exec: \"/x\": permission denied")).code,
-            126
-        );
+        assert_eq!(start_failure(engine_error("exec: \"/x\": permission denied")).code, 126);
         assert_eq!(start_failure(engine_error("port is already allocated")).code, 125);
         let missing = SdkError::Store {
             status: 404,

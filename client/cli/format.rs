@@ -65,11 +65,7 @@ impl Format {
     }
 
     /// Prints a list. `titles` maps template field names to column headers.
-    pub(crate) fn print(
-        &self,
-        titles: &[(&'static str, &'static str)],
-        rows: Vec<Row>,
-    ) -> Result<(), Failure> {
+    pub(crate) fn print(&self, titles: &[(&'static str, &'static str)], rows: Vec<Row>) -> Result<(), Failure> {
         let mut lines = Vec::new();
         if self.table {
             let titles = titles.iter().map(|(field, title)| (*field, (*title).to_owned()));
@@ -105,9 +101,7 @@ fn value(row: Row) -> Value {
         let wanted = text(values.first());
         let mut pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
         let found = pairs.find(|(name, _)| *name == wanted);
-        Ok(text_value(
-            found.map(|(_, value)| value.to_owned()).unwrap_or_default(),
-        ))
+        Ok(text_value(found.map(|(_, value)| value.to_owned()).unwrap_or_default()))
     };
     fields.insert("Label".into(), Value::Function(Arc::new(label)));
     Value::Map(Arc::new(fields))
@@ -131,9 +125,7 @@ pub(crate) fn json(value: Option<&Value>) -> serde_json::Value {
         Some(Value::String(text)) => text.as_ref().into(),
         Some(Value::List(list)) => list.iter().map(|value| json(Some(value))).collect(),
         Some(Value::Map(map)) => {
-            let fields = map
-                .iter()
-                .filter(|(_, value)| !matches!(value, Value::Function(_)));
+            let fields = map.iter().filter(|(_, value)| !matches!(value, Value::Function(_)));
             let fields = fields.map(|(name, value)| (name.to_string(), json(Some(value))));
             serde_json::Value::Object(fields.collect())
         }
@@ -180,9 +172,7 @@ fn truncate(values: &[Value]) -> Value {
 fn columns(lines: &[String]) -> String {
     let rows: Vec<Vec<&str>> = lines.iter().map(|line| line.split('\t').collect()).collect();
     let width = |column: usize| {
-        let lengths = rows
-            .iter()
-            .filter_map(|row| Some(row.get(column)?.chars().count()));
+        let lengths = rows.iter().filter_map(|row| Some(row.get(column)?.chars().count()));
         (lengths.max().unwrap_or_default() + COLUMN_GAP).max(MIN_COLUMN_WIDTH)
     };
     let count = rows.iter().map(Vec::len).max().unwrap_or_default();
@@ -212,10 +202,7 @@ mod tests {
         });
         for (template, expected) in [
             ("{{.State.Running}} {{.State.Pid}}", "true 7"),
-            (
-                "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
-                "10.0.0.2",
-            ),
+            ("{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", "10.0.0.2"),
             (
                 "{{range $name, $net := .NetworkSettings.Networks}}{{$name}}={{$net.IPAddress}}{{end}}",
                 "front=10.0.0.2",
@@ -228,10 +215,7 @@ mod tests {
                 "{{index .Config.Labels \"a\"}} {{json .Config.Cmd}} {{join .Config.Cmd \",\"}}",
                 "b [\"x\",\"y\"] x,y",
             ),
-            (
-                "{{if .State.Running}}up{{else}}down{{end}} {{len .Config.Cmd}}",
-                "up 2",
-            ),
+            ("{{if .State.Running}}up{{else}}down{{end}} {{len .Config.Cmd}}", "up 2"),
             ("{{printf \"%s-%d\" .Name .State.Pid}}", "/web-7"),
         ] {
             let text = Format::new(template).and_then(|format| format.document(&document));

@@ -35,22 +35,18 @@ const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Containers",
         &[
-            "run", "ps", "logs", "exec", "stop", "start", "restart", "rm", "inspect", "compose", "stats",
-            "top", "port", "cp", "kill", "pause", "unpause", "attach", "wait", "create", "rename", "diff",
-            "commit", "events",
+            "run", "ps", "logs", "exec", "stop", "start", "restart", "rm", "inspect", "compose", "stats", "top",
+            "port", "cp", "kill", "pause", "unpause", "attach", "wait", "create", "rename", "diff", "commit", "events",
         ],
     ),
     (
         "Images",
         &[
-            "images", "pull", "build", "push", "tag", "rmi", "save", "load", "import", "history", "search",
-            "login", "logout",
+            "images", "pull", "build", "push", "tag", "rmi", "save", "load", "import", "history", "search", "login",
+            "logout",
         ],
     ),
-    (
-        "Engine",
-        &["info", "system", "container", "image", "volume", "network"],
-    ),
+    ("Engine", &["info", "system", "container", "image", "volume", "network"]),
     (
         "Keys",
         &[
@@ -184,20 +180,13 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group() {
-        let named: Vec<&str> = GROUPS
-            .iter()
-            .flat_map(|(_, names)| names.iter().copied())
-            .collect();
+        let named: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         let root = Cli::command();
         for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
             let count = named.iter().filter(|name| **name == command.get_name()).count();
             assert_eq!(count, 1, "{}", command.get_name());
         }
-        for name in named
-            .iter()
-            .chain(&COMMON_COMMANDS)
-            .filter(|name| **name != "help")
-        {
+        for name in named.iter().chain(&COMMON_COMMANDS).filter(|name| **name != "help") {
             assert!(root.find_subcommand(name).is_some(), "{name}");
         }
     }
@@ -205,10 +194,7 @@ mod tests {
     #[test]
     fn short_help_is_brief_and_full_help_is_grouped() {
         let first = short_help().to_string();
-        assert!(
-            first.lines().count() < 25 && first.contains("\n  lookup "),
-            "{first}"
-        );
+        assert!(first.lines().count() < 25 && first.contains("\n  lookup "), "{first}");
         let all = full_help().to_string();
         for part in [
             "Usage: berth [OPTIONS] <COMMAND>\n",

@@ -8,9 +8,7 @@ use std::path::Path;
 
 use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
 
-use crate::args::{
-    ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName,
-};
+use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName};
 use crate::docker::containers::{client, for_each_name};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
@@ -87,9 +85,7 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     }
     print_line(&format!("berth join {token}"))?;
     if !is_in_cluster {
-        note(
-            "for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock",
-        );
+        note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
     }
     Ok(0)
 }
@@ -114,9 +110,7 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let hosts = engine.hosts().await?;
     let own = hosts.iter().find(|host| host.is_own);
     let name = own.map_or("this host", |own| own.host.name.as_str());
-    note(&format!(
-        "{name} belongs to the cluster. berth hosts lists all hosts"
-    ));
+    note(&format!("{name} belongs to the cluster. berth hosts lists all hosts"));
     note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
     warn_if_two_hosts(&hosts);
     Ok(0)
@@ -184,9 +178,7 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
         );
     }
     if hosts.len() > 2 && hosts.iter().filter(|row| row.has_vote == Some(true)).count() == 2 {
-        note(
-            "only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why",
-        );
+        note("only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why");
     }
     warn_if_two_hosts(&hosts);
     Ok(0)
@@ -270,11 +262,7 @@ fn table(hosts: &[HostRow]) -> String {
         let size = |bytes: u64| output::size(i64::try_from(bytes).unwrap_or(i64::MAX));
         // A host that has just joined has not reported its metrics yet.
         let reported = |text: String| {
-            if row.memory_free == 0 {
-                "?".to_owned()
-            } else {
-                text
-            }
+            if row.memory_free == 0 { "?".to_owned() } else { text }
         };
         vec![
             format!("{}{}", host.name, if row.is_own { " *" } else { "" }),

@@ -99,11 +99,7 @@ impl Lease {
     }
 
     /// Renews the lease until it is lost, invoking the callback after each renewal.
-    pub(crate) async fn keep_alive(
-        mut self,
-        renew: impl AsyncFn() -> Renewal,
-        renewed: impl Fn(Self),
-    ) -> LeaseLoss {
+    pub(crate) async fn keep_alive(mut self, renew: impl AsyncFn() -> Renewal, renewed: impl Fn(Self)) -> LeaseLoss {
         let mut last_error = None;
         let mut next = self.next_renewal();
         loop {
@@ -147,9 +143,7 @@ mod tests {
     #[tokio::test]
     async fn unrenewed_lease_is_abandoned_before_it_expires() {
         let lease = short_lease();
-        let silent = lease
-            .keep_alive(async || std::future::pending().await, |_| {})
-            .await;
+        let silent = lease.keep_alive(async || std::future::pending().await, |_| {}).await;
         assert_eq!(silent, LeaseLoss::RenewalTimedOut(None));
         assert!(BootTime::now() >= lease.renewed + lease.life * 3 / 4);
         let lease = short_lease();
@@ -186,11 +180,7 @@ mod tests {
         let reported = Cell::new(None);
         let on_renewed = |lease: Lease| {
             assert!(BootTime::now() >= lease.renewed + Duration::from_millis(20));
-            assert!(
-                reported
-                    .get()
-                    .is_none_or(|last: Lease| last.renewed < lease.renewed)
-            );
+            assert!(reported.get().is_none_or(|last: Lease| last.renewed < lease.renewed));
             reported.set(Some(lease));
         };
         assert_eq!(lease.keep_alive(slow, on_renewed).await, LeaseLoss::Gone);

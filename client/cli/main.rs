@@ -196,9 +196,7 @@ fn dispatch(
             Command::Store(args) => served(daemon::serve::store(*args).await),
             Command::Engine(args) => served(daemon::serve::engine(global, *args).await),
             Command::Proxy(args) => served(daemon::serve::proxy(global, &args).await),
-            Command::Ambassador(args) => {
-                served(daemon::serve::ambassador(session()?.client().clone(), &args).await)
-            }
+            Command::Ambassador(args) => served(daemon::serve::ambassador(session()?.client().clone(), &args).await),
             Command::Cluster(command) => hosts::run(global, command).await,
             Command::Run(args) => docker::containers::run::run(global, *args).await,
             Command::Compose(args) => compose::run(global, *args).await,

@@ -36,10 +36,7 @@ impl Drop for EchoOff {
 }
 
 /// Prompts for a password. `write_prompt` prints the prompt and the final newline.
-pub(crate) fn prompt(
-    question: &str,
-    write_prompt: impl Fn(&str) -> io::Result<()>,
-) -> Result<String, Failure> {
+pub(crate) fn prompt(question: &str, write_prompt: impl Fn(&str) -> io::Result<()>) -> Result<String, Failure> {
     write_prompt(question)?;
     let hidden = EchoOff::new();
     let line = read_line();

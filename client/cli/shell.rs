@@ -71,11 +71,7 @@ pub(crate) async fn run_captured(line: &str, input: Vec<u8>, limit: Duration) ->
     let captured = String::from_utf8_lossy(&captured);
     let captured = captured.trim_end();
     let Ok(status) = status else {
-        return Err(failure_message(
-            line,
-            &format!("took longer than {limit:?}"),
-            captured,
-        ));
+        return Err(failure_message(line, &format!("took longer than {limit:?}"), captured));
     };
     running.0 = None;
     match status.map_err(io::Error::other).flatten() {
@@ -171,10 +167,7 @@ mod tests {
         let started = Instant::now();
         assert_eq!(run_captured("sleep 5 &", Vec::new(), TIMEOUT).await, Ok(()));
         let late = run_captured("echo begun; sleep 5", Vec::new(), Duration::from_millis(300)).await;
-        assert!(
-            late.expect_err("a failure")
-                .ends_with("took longer than 300ms:\nbegun")
-        );
+        assert!(late.expect_err("a failure").ends_with("took longer than 300ms:\nbegun"));
         assert!(started.elapsed() < Duration::from_secs(4));
     }
 }

@@ -60,9 +60,7 @@ pub(crate) fn write_frame(frame: &Frame) -> io::Result<()> {
     match frame.stream {
         Stream::Stdout => write_all(&mut io::stdout().lock(), &frame.payload),
         Stream::Stderr => write_all(&mut io::stderr().lock(), &frame.payload),
-        Stream::System => Err(io::Error::other(
-            String::from_utf8_lossy(&frame.payload).into_owned(),
-        )),
+        Stream::System => Err(io::Error::other(String::from_utf8_lossy(&frame.payload).into_owned())),
         Stream::Stdin => Ok(()),
     }
 }

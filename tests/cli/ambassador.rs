@@ -125,16 +125,12 @@ fn routes_connections_to_registered_instances() {
     });
     // Connections to a deregistered instance are closed after the drain time.
     remove(&store, "web/80-tcp");
-    until("its connections to close", TIMEOUT, || {
-        (one.open() == 0).then_some(())
-    });
+    until("its connections to close", TIMEOUT, || (one.open() == 0).then_some(()));
     open.retain(|(_, name)| name == "two");
     assert_eq!((open.len(), connect(at).1.as_str()), (5, "two"));
     store.kill();
     assert_eq!(connect(at).1, "two", "the store is down");
-    let page = request(metrics_address, "GET", "/metrics", &[], b"")
-        .unwrap()
-        .text();
+    let page = request(metrics_address, "GET", "/metrics", &[], b"").unwrap().text();
     for expected in [
         "# TYPE berth_ambassador_connect_seconds histogram",
         &format!("berth_ambassador_cut_connections_total{{service=\"web\",listen=\"{at}\"}} 5\n"),
@@ -192,15 +188,10 @@ fn invalid_arguments_are_rejected() {
         (&["a/b", "--listen", ":0"], "cannot be the name of a service"),
         (&["web:80/sctp=:0"], "the port must have the form 80 or 53/udp"),
         (&["web"], "use --listen HOST:PORT"),
-        (
-            &["web", "dns", "--listen", ":0"],
-            "--listen: it is for one service",
-        ),
+        (&["web", "dns", "--listen", ":0"], "--listen: it is for one service"),
         (&["web", "--listen", "nonsense"], "it must be HOST:PORT"),
     ];
     for (args, message) in cases {
-        berth()
-            .run(&[&["ambassador"], args].concat())
-            .assert_fails(message);
+        berth().run(&[&["ambassador"], args].concat()).assert_fails(message);
     }
 }

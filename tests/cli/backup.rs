@@ -46,22 +46,14 @@ fn restore_preserves_indexes_ttls_and_history() {
     put(at, "/dir/_hidden", "value=h");
     put(at, "/lease", "value=l&ttl=300");
     for number in 0..200 {
-        put(
-            at,
-            &format!("/many/{number}"),
-            &format!("value={}", "x".repeat(3_000)),
-        );
+        put(at, &format!("/many/{number}"), &format!("value={}", "x".repeat(3_000)));
     }
     let file = scratch.join("backup");
     let name = file.to_str().unwrap();
     let url = store.url();
     let run = |args: &[&str]| berth().run(&[&["--endpoint", &url], args].concat());
     let taken = run(&["backup", name]);
-    assert!(
-        taken.ok().contains("keys and directories at index"),
-        "{}",
-        taken.stdout
-    );
+    assert!(taken.ok().contains("keys and directories at index"), "{}", taken.stdout);
     let again = run(&["backup", name]);
     assert_eq!(again.code, 1);
     assert!(again.stderr.contains("already exists"), "{}", again.stderr);
@@ -77,11 +69,7 @@ fn restore_preserves_indexes_ttls_and_history() {
     let data = scratch.join("restored");
     let to = data.to_str().unwrap();
     let restored = berth().run(&["restore", name, "--data-dir", to, "--name", "fresh"]);
-    assert!(
-        restored.ok().contains("of the new cluster"),
-        "{}",
-        restored.stdout
-    );
+    assert!(restored.ok().contains("of the new cluster"), "{}", restored.stdout);
     assert_next_step_hint(&restored, to);
     let twice = berth().run(&["restore", name, "--data-dir", to]);
     assert!(
@@ -143,21 +131,13 @@ fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
     flipped[valid.len() / 2] ^= 4;
     let truncated = valid[..valid.len() - 10].to_vec();
     for (bytes, message) in [
-        (
-            truncated,
-            format!("the file is truncated at byte {}", valid.len() - 10),
-        ),
+        (truncated, format!("the file is truncated at byte {}", valid.len() - 10)),
         (flipped, "the file is damaged at byte".to_owned()),
         (b"not one".to_vec(), "the file is not a berth backup".to_owned()),
     ] {
         let (bad, data) = (scratch.join("bad"), scratch.join("data"));
         fs::write(&bad, bytes).unwrap();
-        let failed = berth().run(&[
-            "restore",
-            bad.to_str().unwrap(),
-            "--data-dir",
-            data.to_str().unwrap(),
-        ]);
+        let failed = berth().run(&["restore", bad.to_str().unwrap(), "--data-dir", data.to_str().unwrap()]);
         assert_eq!(failed.code, 1);
         assert!(failed.stderr.contains(&message), "{message}: {}", failed.stderr);
         assert!(!data.exists());
@@ -174,10 +154,7 @@ fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
     assert_eq!(bad_query.status, 400);
     let left = fs::read_dir(scratch.path()).unwrap();
     let left = left.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    assert!(
-        left.into_iter()
-            .all(|name| !name.contains("tmp") && name != "gone")
-    );
+    assert!(left.into_iter().all(|name| !name.contains("tmp") && name != "gone"));
 }
 
 /// Restores three members' data directories from one backup.
@@ -223,9 +200,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     let file = scratch.join("backup");
     let file = file.to_str().unwrap();
     let urls: Vec<String> = old.clients().iter().map(|at| format!("http://{at}")).collect();
-    berth()
-        .run(&["--endpoints", &urls.join(","), "backup", file])
-        .ok();
+    berth().run(&["--endpoints", &urls.join(","), "backup", file]).ok();
     put(old.client(0), "/k", "value=later");
     until("the write on every member", TIMEOUT, || {
         let shown = |at: &SocketAddr| get(*at, "/k")["node"]["value"] == "later";
@@ -241,9 +216,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         let failed = berth().run(&["--endpoint", &urls[2], "backup", stale]);
         (failed.code != 0 && failed.stderr.contains(": there is no quorum; ")).then_some(())
     });
-    berth()
-        .run(&["--endpoint", &urls[2], "backup", "--stale", stale])
-        .ok();
+    berth().run(&["--endpoint", &urls[2], "backup", "--stale", stale]).ok();
     old.kill(2);
     let list: Vec<String> = addresses
         .iter()

@@ -57,9 +57,7 @@ impl ComposeFixture {
         let mut command = Command::new("docker-compose");
         command.args(args).current_dir(self.scratch.join("shop"));
         command.env("DOCKER_HOST", self.engine.host());
-        command
-            .env("COMPOSE_PROJECT_NAME", "")
-            .env_remove("REQUESTS_CA_BUNDLE");
+        command.env("COMPOSE_PROJECT_NAME", "").env_remove("REQUESTS_CA_BUNDLE");
         run(&mut command, COMMAND_TIMEOUT)
     }
 
@@ -70,13 +68,7 @@ impl ComposeFixture {
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
-        let name = |row: &Value| {
-            row["Names"][0]
-                .as_str()
-                .unwrap()
-                .trim_start_matches('/')
-                .to_owned()
-        };
+        let name = |row: &Value| row["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
         self.rows().iter().map(name).collect()
     }
 
@@ -195,11 +187,7 @@ fn three_tiers_start_in_dependency_order() {
     let fixture = ComposeFixture::new();
     // Use a subnet far from those that the engine allocates automatically.
     let subnet = fixture.scratch.subnet();
-    let parts: Vec<u8> = subnet
-        .split('.')
-        .take(3)
-        .map(|part| part.parse().unwrap())
-        .collect();
+    let parts: Vec<u8> = subnet.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     let own = format!("10.{}.{}", parts[1] + 24, parts[2]);
     fixture.write("compose.yaml", &TIERS.replace("SUBNET", &own));
     fixture.write("password.txt", "s3cret");
@@ -263,11 +251,7 @@ fn failed_service_blocks_its_dependents() {
     );
     let up = fixture.compose(&["up", "-d"]);
     up.assert_fails("Container shop-once-1: exited with code 3");
-    let states: Vec<Value> = fixture
-        .rows()
-        .into_iter()
-        .map(|row| row["State"].clone())
-        .collect();
+    let states: Vec<Value> = fixture.rows().into_iter().map(|row| row["State"].clone()).collect();
     assert_eq!(states, ["exited", "created"]);
     fixture
         .compose(&["up", "-d", "nosuch"])

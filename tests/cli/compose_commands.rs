@@ -28,12 +28,7 @@ fn supports_commands_used_by_ci_scripts() {
     let fixture = ComposeFixture::new();
     fixture.write("compose.yaml", JOBS);
     let compose = |args: &str| fixture.compose(&args.split(' ').collect::<Vec<_>>());
-    for args in [
-        "--ansi never",
-        "--progress plain",
-        "--no-ansi",
-        "--progress quiet",
-    ] {
+    for args in ["--ansi never", "--progress plain", "--no-ansi", "--progress quiet"] {
         compose(&format!("{args} up -d web tests")).ok();
     }
     // An exited container reports its exit code, and its files can be copied out.
@@ -60,10 +55,7 @@ fn supports_commands_used_by_ci_scripts() {
     compose("scale web=2").ok();
     assert_eq!(compose("ps -q --status running").ok().lines().count(), 2);
     assert_eq!(
-        compose("stats --no-stream --format {{.Name}} web")
-            .ok()
-            .lines()
-            .count(),
+        compose("stats --no-stream --format {{.Name}} web").ok().lines().count(),
         2
     );
     let images = compose("images --format json");

@@ -12,10 +12,7 @@ fn docker_compose_lists_and_removes_a_berth_project() {
     fixture.write("docker-compose.yml", FILE);
     fixture.compose(&["up", "-d"]).ok();
     let ps = fixture.docker_compose(&["ps"]);
-    assert!(
-        ps.ok().contains("shop-web-1") && ps.stdout.contains("Up"),
-        "{ps:?}"
-    );
+    assert!(ps.ok().contains("shop-web-1") && ps.stdout.contains("Up"), "{ps:?}");
     assert_eq!(
         fixture
             .docker_compose(&["ps", "--services", "--filter", "status=running"])
@@ -36,16 +33,11 @@ fn berth_lists_adopts_and_removes_a_docker_compose_project() {
     fixture.docker_compose(&["up", "-d"]).ok();
     assert_eq!(fixture.names(), ["shop_db_1", "shop_web_1"]);
     assert!(fixture.compose(&["logs"]).code == 0);
-    fixture
-        .compose(&["exec", "-T", "web", "touch", "/data/kept"])
-        .ok();
+    fixture.compose(&["exec", "-T", "web", "touch", "/data/kept"]).ok();
     // The containers are recreated once, because the two tools detect changes differently; volumes are kept.
     fixture.compose(&["up", "-d"]).ok();
     assert_eq!(fixture.names(), ["shop-db-1", "shop-web-1"]);
-    assert_eq!(
-        fixture.compose(&["exec", "-T", "web", "ls", "/data"]).ok(),
-        "kept"
-    );
+    assert_eq!(fixture.compose(&["exec", "-T", "web", "ls", "/data"]).ok(), "kept");
     let again = fixture.compose(&["up", "-d"]);
     assert_eq!((again.ok(), again.stderr.as_str()), ("", ""));
     fixture.docker_compose(&["up", "-d"]).ok();

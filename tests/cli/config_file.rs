@@ -100,11 +100,7 @@ fn config_errors_report_file_line_and_key_before_binding_a_port() {
         let failed = berth().run(&[server, "--config", path, "--data-dir", data.to_str().unwrap()]);
         assert_ne!(failed.code, 0, "{text}");
         assert!(failed.stderr.contains(expected), "{text}: {}", failed.stderr);
-        assert!(
-            !failed.stderr.contains("cannot listen"),
-            "{text}: {}",
-            failed.stderr
-        );
+        assert!(!failed.stderr.contains("cannot listen"), "{text}: {}", failed.stderr);
         let named = expected.starts_with("line");
         assert_eq!(failed.stderr.contains(path), named, "{text}: {}", failed.stderr);
     }
@@ -152,11 +148,7 @@ fn invoked_as_etcd_reads_etcd_config_file_and_ignores_flags() {
     let mut command = etcd(&["--config-file", "etcd.yml", "--name", "flag"]);
     let mut process = Process::start(&mut command, &scratch.join("log"));
     assert_eq!(name(&mut process, port), "yaml");
-    assert!(
-        process.output().contains("--name is ignored"),
-        "{}",
-        process.output()
-    );
+    assert!(process.output().contains("--name is ignored"), "{}", process.output());
     assert!(process.stop().success());
     for (text, expected) in [
         (

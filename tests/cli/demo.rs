@@ -84,11 +84,9 @@ fn killed_demo_cleans_up() {
         });
         process.kill();
         expect_clean(&scratch);
-        until(
-            "removal of the demo's interfaces",
-            Duration::from_secs(10),
-            || (demo_interfaces() == before).then_some(()),
-        );
+        until("removal of the demo's interfaces", Duration::from_secs(10), || {
+            (demo_interfaces() == before).then_some(())
+        });
     }
 }
 

@@ -143,11 +143,7 @@ fn readme_workflow_with_default_settings() {
     assert!(dev.stop().success(), "{}", dev.output());
     let mut dev = sandbox.dev(&scratch, "second.log", &[]);
     assert!(sandbox.ok(&["curl", "-s", message]).contains("\"Hello\""));
-    assert_eq!(
-        sandbox.wait_for_registration(""),
-        second,
-        "the container kept running"
-    );
+    assert_eq!(sandbox.wait_for_registration(""), second, "the container kept running");
     assert_eq!(bridge(), address, "the subnet is kept");
     assert!(sandbox.docker(&["ps"]).contains("web"));
     sandbox.docker(&["stop", "-t", "1", "web"]);
@@ -166,8 +162,7 @@ fn readme_workflow_with_default_settings() {
 fn front_pid(dev: &Process) -> u32 {
     let id = dev.id();
     let children = std::fs::read_dir(format!("/proc/{id}/task")).unwrap();
-    let children =
-        children.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
+    let children = children.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
     let children: Vec<String> = children.collect();
     let pids: Vec<u32> = children
         .iter()
@@ -206,32 +201,19 @@ fn dev_runs_an_unprivileged_front_process() {
     }
     let rootfs = busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
     sandbox.docker(&["import", &rootfs, "app"]);
-    sandbox.docker(&[
-        "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
-    ]);
+    sandbox.docker(&["run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000"]);
     let address = sandbox.wait_for_registration("");
     assert_eq!(sandbox.docker(&["exec", "web", "echo", "in"]), "in");
 
     // Without the front process the engine is unreachable, so `dev` exits and logs why. The container keeps running.
     let front = i32::try_from(front_pid(&dev)).unwrap();
-    nix::sys::signal::kill(
-        nix::unistd::Pid::from_raw(front),
-        nix::sys::signal::Signal::SIGKILL,
-    )
-    .unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(front), nix::sys::signal::Signal::SIGKILL).unwrap();
     let status = until("dev to exit", TIMEOUT, || dev.exit_status());
     assert_eq!(status.code(), Some(1), "{}", dev.output());
     let output = dev.output();
-    assert!(
-        output.contains("the API front-end process has exited"),
-        "{output}"
-    );
+    assert!(output.contains("the API front-end process has exited"), "{output}");
     let mut dev = sandbox.dev(&scratch, "second.log", &split);
-    assert_eq!(
-        sandbox.wait_for_registration(""),
-        address,
-        "the container kept running"
-    );
+    assert_eq!(sandbox.wait_for_registration(""), address, "the container kept running");
     sandbox.docker(&["rm", "-f", "web"]);
     sandbox.wait_for_deregistration();
     assert!(dev.stop().success(), "{}", dev.output());

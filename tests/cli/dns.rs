@@ -10,8 +10,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, enter_new_netns, free_port, need_root,
-    srv_zone, until,
+    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, enter_new_netns, free_port, need_root, srv_zone,
+    until,
 };
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
@@ -122,9 +122,7 @@ fn a_container_is_found_by_dns() {
     wait_for_addresses(server, "web.berth.", &[]);
     let rootfs = busybox_rootfs(scratch.path());
     run(&["import", &rootfs.to_string_lossy(), "app"]);
-    run(&[
-        "run", "-d", "--name", "web", "--expose", "80", "app", "sleep", "1000",
-    ]);
+    run(&["run", "-d", "--name", "web", "--expose", "80", "app", "sleep", "1000"]);
     let endpoint = until("the container's key", TIMEOUT, || {
         let lookup = berth().run(&["--endpoints", &url, "lookup", "web"]);
         (lookup.code == 0).then(|| lookup.ok().to_owned())
@@ -136,16 +134,10 @@ fn a_container_is_found_by_dns() {
     assert_eq!(record_data(&ports), [format!("0 1 80 {target}")]);
     assert_eq!(ports.additionals[0].data.to_string(), address);
     assert_eq!(record_data(&query_udp(server, &target, RecordType::A)), [address]);
-    assert_eq!(
-        record_data(&query_tcp(server, "WEB.berth.", RecordType::A)),
-        [address]
-    );
+    assert_eq!(record_data(&query_tcp(server, "WEB.berth.", RecordType::A)), [address]);
     // Cached records are served while the store is down, and changes after its restart are picked up.
     store.kill();
-    assert_eq!(
-        record_data(&query_udp(server, "web.berth.", RecordType::A)),
-        [address]
-    );
+    assert_eq!(record_data(&query_udp(server, "web.berth.", RecordType::A)), [address]);
     store.restart();
     set(&store, "/services/api/80-tcp", "10.9.0.2:80");
     wait_for_addresses(server, "api.berth.", &["10.9.0.2"]);
@@ -172,11 +164,7 @@ fn store_serves_dns_from_its_own_keys() {
         .ok();
     wait_for_addresses(server, "web.berth.", &[]);
     for at in 0..40 {
-        set(
-            &store,
-            &format!("/apps/many/80-tcp.{at}"),
-            &format!("10.9.0.{at}:80"),
-        );
+        set(&store, &format!("/apps/many/80-tcp.{at}"), &format!("10.9.0.{at}:80"));
     }
     until("all forty", TIMEOUT, || {
         let response = query_tcp(server, "many.berth.", RecordType::A);
@@ -211,9 +199,7 @@ fn resolved_haproxy_servers(socket: &Path) -> usize {
         stream.read_to_string(&mut output)
     });
     let addresses = output.lines().skip(2).filter_map(|line| line.split(' ').nth(4));
-    result.map_or(0, |_| {
-        addresses.filter(|address| address.starts_with("127.")).count()
-    })
+    result.map_or(0, |_| addresses.filter(|address| address.starts_with("127.")).count())
 }
 
 /// HAProxy limits responses to 512 bytes by default, and never uses TCP.
@@ -295,21 +281,13 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     let queries_before = host.query_count();
     assert!(dig(server, &["none.svc.test"]).contains("NXDOMAIN"));
     assert!(dig(server, &["+short", "_status.svc.test", "txt"]).contains("state=current"));
-    assert_eq!(
-        host.query_count(),
-        queries_before,
-        "service names are not forwarded"
-    );
+    assert_eq!(host.query_count(), queries_before, "service names are not forwarded");
     assert_eq!(dig(server, &["+short", "LocalHost", "a"]), "127.0.0.1\n");
     assert_eq!(dig(server, &["+short", "-x", "10.9.0.2"]), "web.svc.test.\n");
     assert_eq!(host.query_count(), queries_before + 1);
     let instance = json!({"name": "web1", "id": "0123456789ab", "tags": ["blue"], "state": "healthy",
         "ports": [{"port": 80, "protocol": "tcp", "address": "10.9.0.2:80"}]});
-    set(
-        &store,
-        "/services/_instances/web/0123456789ab",
-        &instance.to_string(),
-    );
+    set(&store, "/services/_instances/web/0123456789ab", &instance.to_string());
     wait_for_addresses(server, "blue.web.svc.test.", &["10.9.0.2"]);
     assert!(dig(server, &["+short", "web1.web.svc.test", "txt"]).contains("tag=blue"));
     // For an instance registered by host name, the response must include that host's address, or stub
@@ -319,10 +297,7 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
         (dig(server, &["+short", "far.svc.test", "a"]) == "h1.test.\n192.0.2.9\n").then_some(())
     });
     let ports = dig(server, &["far.svc.test", "srv"]);
-    assert!(
-        ports.contains("h1.test.") && ports.contains("192.0.2.9"),
-        "{ports}"
-    );
+    assert!(ports.contains("h1.test.") && ports.contains("192.0.2.9"), "{ports}");
     let resolved = Command::new("unshare")
         .args(["-m", "--propagation", "private", "sh", "-c"])
         .arg("mount --bind \"$0\" /etc/resolv.conf && getent ahostsv4 far.svc.test")

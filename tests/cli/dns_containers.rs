@@ -45,11 +45,7 @@ fn containers_find_services_by_name() {
     let subnet = |number: u8| {
         let own = scratch.subnet();
         let second: u8 = own.split('.').nth(1).unwrap().parse().unwrap();
-        own.replacen(
-            &format!("10.{second}."),
-            &format!("10.{}.", second + 8 * number),
-            1,
-        )
+        own.replacen(&format!("10.{second}."), &format!("10.{}.", second + 8 * number), 1)
     };
     docker.ok(&["network", "create", "--subnet", &subnet(1), "front"]);
     docker.ok(&["network", "create", "--internal", "--subnet", &subnet(2), "inner"]);

@@ -9,15 +9,7 @@ use crate::{berth, output_without_diagnostics};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
-    let args = [
-        "--endpoints",
-        endpoints,
-        "elect",
-        "--ttl",
-        "6",
-        "/who/leads",
-        name,
-    ];
+    let args = ["--endpoints", endpoints, "elect", "--ttl", "6", "/who/leads", name];
     let output = scratch.join(name.trim_matches('-'));
     Process::start(&mut berth().command(&args), &output)
 }
@@ -79,12 +71,7 @@ fn next_candidate_leads_when_the_leader_is_killed() {
     wait_leader(&store, "");
     assert!(watching.stop().success());
     let key = request(store.address(), "GET", "/v2/keys/who", &[], b"").unwrap();
-    assert_eq!(
-        key.status,
-        404,
-        "the election has no key of its own: {}",
-        key.text()
-    );
+    assert_eq!(key.status, 404, "the election has no key of its own: {}", key.text());
 }
 
 #[test]

@@ -76,10 +76,7 @@ impl EtcdSymlink {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCD_")) {
             command.env_remove(name);
         }
-        command
-            .current_dir(self.scratch.path())
-            .stdin(Stdio::null())
-            .args(args);
+        command.current_dir(self.scratch.path()).stdin(Stdio::null()).args(args);
         command
     }
 }
@@ -154,11 +151,7 @@ fn unsupported_flags_are_rejected_with_a_reason() {
         let args: Vec<&str> = args.split(' ').collect();
         let output = run(&mut etcd.command(&args), TIMEOUT);
         assert!(output.code == 1 || output.code == 2, "{args:?}: {output:?}");
-        assert!(
-            output.stderr.contains(why),
-            "{args:?}: no {why:?} in {}",
-            output.stderr
-        );
+        assert!(output.stderr.contains(why), "{args:?}: no {why:?} in {}", output.stderr);
     }
     assert!(!etcd.scratch.join("default.etcd").exists());
 }

@@ -174,8 +174,7 @@ fn restart_keeps_data_and_ignores_bootstrap_flags() {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(local(client), "PUT", "/v2/keys/k", &form, b"value=kept").unwrap();
     assert!(process.stop().success());
-    let again =
-        format!("{urls} --initial-cluster-state existing --initial-cluster a=http://h:1,b=http://i:1");
+    let again = format!("{urls} --initial-cluster-state existing --initial-cluster a=http://h:1,b=http://i:1");
     let mut process = etcd.start(&again, client);
     let kept = request(local(client), "GET", "/v2/keys/k", &[], b"").unwrap();
     assert!(kept.text().contains("\"kept\""), "{}", kept.text());
@@ -311,17 +310,7 @@ fn lock_module_provides_mutual_exclusion() {
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let lock = |name: &str, script: &str| {
-        let args = [
-            "--endpoints",
-            &url,
-            "lock",
-            "--ttl",
-            "5",
-            "/lock",
-            "sh",
-            "-c",
-            script,
-        ];
+        let args = ["--endpoints", &url, "lock", "--ttl", "5", "/lock", "sh", "-c", script];
         Process::start(&mut berth().command(&args), &scratch.join(name))
     };
     let queue_len = || {
@@ -336,13 +325,9 @@ fn lock_module_provides_mutual_exclusion() {
     );
     until("the first holder", TIMEOUT, || std::fs::read_to_string(log).ok());
     let mut gone = lock("gone", &format!("echo never >>{log}"));
-    until("the second queue entry", TIMEOUT, || {
-        (queue_len() == 2).then_some(())
-    });
+    until("the second queue entry", TIMEOUT, || (queue_len() == 2).then_some(()));
     let mut last = lock("last", &format!("echo next >>{log}"));
-    until("the third queue entry", TIMEOUT, || {
-        (queue_len() == 3).then_some(())
-    });
+    until("the third queue entry", TIMEOUT, || (queue_len() == 3).then_some(()));
     gone.kill();
     until("removal of the killed waiter", TIMEOUT, || {
         (queue_len() == 2).then_some(())

@@ -35,10 +35,7 @@ impl Etcdctl {
         let line = line
             .replace('@', self.prefix)
             .replace('^', &self.base_index.to_string());
-        let mut args: Vec<&str> = line
-            .split(' ')
-            .map(|arg| if arg == "''" { "" } else { arg })
-            .collect();
+        let mut args: Vec<&str> = line.split(' ').map(|arg| if arg == "''" { "" } else { arg }).collect();
         if !args.iter().any(|arg| arg.starts_with("--endpoint")) {
             args.splice(0..0, ["--endpoints", url]);
         }
@@ -55,8 +52,7 @@ impl Etcdctl {
     /// Normalizes output for comparison by masking run-specific names, indexes and times. Only the first line
     /// of help text is kept, because berth words the rest differently.
     pub(crate) fn normalize(&self, finished: &CommandOutput) -> (i32, String, String) {
-        let stdout = if finished.stdout.starts_with("Incorrect Usage") || finished.stdout.starts_with("NAME:")
-        {
+        let stdout = if finished.stdout.starts_with("Incorrect Usage") || finished.stdout.starts_with("NAME:") {
             finished.stdout.lines().next().unwrap_or_default()
         } else {
             &finished.stdout
@@ -128,11 +124,7 @@ fn every_command_matches_real_etcdctl() {
         }
         (index(&etcd) > 500).then_some(())
     });
-    let lines = || {
-        TABLE
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-    };
+    let lines = || TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let [real, ours] = programs.map(|(program, prefix)| {
         let ctl = Etcdctl {
             program,
@@ -159,30 +151,15 @@ fn errors_name_the_unsupported_option() {
     let link = etcdctl_symlink(scratch.path());
     let refused = |variable: (&str, &str), args: &[&str]| {
         let mut command = Command::new(&link);
-        command
-            .args(args)
-            .env(variable.0, variable.1)
-            .stdin(Stdio::null());
+        command.args(args).env(variable.0, variable.1).stdin(Stdio::null());
         run(&mut command, TIMEOUT)
     };
     let api = refused(("ETCDCTL_API", "3"), &["get", "/a"]);
-    assert!(
-        api.code == 1 && api.stderr.contains("ETCDCTL_API=3"),
-        "{}",
-        api.stderr
-    );
+    assert!(api.code == 1 && api.stderr.contains("ETCDCTL_API=3"), "{}", api.stderr);
     let file = refused(("ETCDCTL_API", "2"), &["--ca-file", "x", "get", "/a"]);
-    assert!(
-        file.code == 1 && file.stderr.contains("--ca-file"),
-        "{}",
-        file.stderr
-    );
+    assert!(file.code == 1 && file.stderr.contains("--ca-file"), "{}", file.stderr);
     let file = refused(("ETCDCTL_CERT_FILE", "x"), &["get", "/a"]);
-    assert!(
-        file.code == 1 && file.stderr.contains("--cert-file"),
-        "{}",
-        file.stderr
-    );
+    assert!(file.code == 1 && file.stderr.contains("--cert-file"), "{}", file.stderr);
     let backup = refused(("ETCDCTL_API", "2"), &["backup"]);
     assert!(
         backup.code == 3 && backup.stderr.contains("etcdctl backup"),
@@ -312,17 +289,7 @@ fn lock_provides_mutual_exclusion() {
     let etcd = Etcd::start(&scratch);
     let url = format!("http://{}", etcd.address());
     let lock = |name: &str, script: &str| {
-        let args = [
-            "--endpoints",
-            &url,
-            "lock",
-            "--ttl",
-            "5",
-            "/lock",
-            "sh",
-            "-c",
-            script,
-        ];
+        let args = ["--endpoints", &url, "lock", "--ttl", "5", "/lock", "sh", "-c", script];
         Process::start(&mut berth().command(&args), &scratch.join(name))
     };
     let (log, go) = (scratch.join("log"), scratch.join("go"));
@@ -362,9 +329,7 @@ fn next_candidate_is_elected_when_leader_is_killed() {
     let mut one = campaign("one");
     wait_for_leader("one");
     let mut two = campaign("two");
-    until("two sees one", TIMEOUT, || {
-        two.output().contains("one").then_some(())
-    });
+    until("two sees one", TIMEOUT, || two.output().contains("one").then_some(()));
     one.kill();
     wait_for_leader("two");
     // Until the candidate prints its own name it may not know it has won, and would let the key expire
@@ -375,9 +340,5 @@ fn next_candidate_is_elected_when_leader_is_killed() {
     two.signal(nix::sys::signal::Signal::SIGTERM);
     assert_eq!(two.wait(TIMEOUT).code(), Some(0));
     let gone = berth().run(&["--endpoints", &url, "get", "/leader"]);
-    assert_eq!(
-        gone.code, 4,
-        "the leader deletes its key on exit: {}",
-        gone.stderr
-    );
+    assert_eq!(gone.code, 4, "the leader deletes its key on exit: {}", gone.stderr);
 }

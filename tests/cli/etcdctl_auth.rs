@@ -15,9 +15,7 @@ use crate::etcdctl::{Etcdctl, REAL_ETCDCTL, etcdctl_symlink};
 const TABLE: &str = include_str!("etcdctl/auth.txt");
 
 fn lines() -> impl Iterator<Item = &'static str> {
-    TABLE
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Runs each command line against a fresh store and returns the results. Drops the errors from `stty`, which
@@ -57,10 +55,7 @@ fn users_and_roles_match_real_etcdctl_and_etcd() {
     let real = run(PathBuf::from(REAL_ETCDCTL), &format!("http://{}", etcd.address()));
     assert!(real.len() > 80, "only {} lines", real.len());
     let etcd = Etcd::start(&other);
-    let ours = run(
-        etcdctl_symlink(other.path()),
-        &format!("http://{}", etcd.address()),
-    );
+    let ours = run(etcdctl_symlink(other.path()), &format!("http://{}", etcd.address()));
     let wrong = differences(&real, &ours);
     assert!(wrong.is_empty(), "berth's etcdctl on etcd\n{wrong}");
     let store = Store::start(&berth(), &third);
@@ -92,8 +87,7 @@ fn native_commands_work_with_auth_enabled() {
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
-    let run_with_input =
-        |input: &str, args: &[&str]| with_input(&[&["--endpoints", &url], args].concat(), input);
+    let run_with_input = |input: &str, args: &[&str]| with_input(&[&["--endpoints", &url], args].concat(), input);
     assert_eq!(run(&["user", "add", "root:pw"]).ok(), "User root created");
     let again = run(&["user", "add", "root:other"]);
     assert_eq!(
@@ -131,18 +125,12 @@ fn native_commands_work_with_auth_enabled() {
     assert_eq!(guest.code, 4, "{}", guest.stderr);
     assert!(guest.stderr.contains("110"), "{}", guest.stderr);
     assert_eq!(run(&["-u", "writer:wr", "set", "/app/k", "1"]).ok(), "1");
-    assert_eq!(
-        run_with_input("wr\n", &["-u", "writer", "get", "/app/k"]).ok(),
-        "1"
-    );
+    assert_eq!(run_with_input("wr\n", &["-u", "writer", "get", "/app/k"]).ok(), "1");
     assert_eq!(run(&["-u", "writer:wr", "set", "/other", "1"]).code, 4);
 
     let mut command = berth().command(&["--endpoints", &url, "get", "/app/k"]);
     command.env("ETCDCTL_USERNAME", "writer:wr");
-    assert_eq!(
-        berth_harness::run(&mut command, Duration::from_secs(30)).ok(),
-        "1"
-    );
+    assert_eq!(berth_harness::run(&mut command, Duration::from_secs(30)).ok(), "1");
     let help = berth().run(&["get", "--help"]);
     assert!(!help.stdout.contains("writer:wr"));
 

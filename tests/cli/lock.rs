@@ -19,9 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// `file`, which is held until the last of them exits.
 fn sleeper_script(file: &Path) -> String {
     let file = file.display();
-    format!(
-        "exec 9>{file}; flock -n 9 || exit 9; sleep 60 & setsid sleep 60 & echo >&9 ready; sleep 60; true"
-    )
+    format!("exec 9>{file}; flock -n 9 || exit 9; sleep 60 & setsid sleep 60 & echo >&9 ready; sleep 60; true")
 }
 
 /// Whether any process started by `sleeper_script` is still running.
@@ -72,11 +70,7 @@ fn command_exits_before_next_holder_acquires_lock() {
         .collect();
     for (signal, mut next) in next {
         let status = next.wait(TIMEOUT);
-        assert!(
-            status.success(),
-            "two ran at once after {signal}: {}",
-            next.output()
-        );
+        assert!(status.success(), "two ran at once after {signal}: {}", next.output());
     }
     for (signal, _, mut first) in held {
         first.signal(Signal::SIGCONT);
@@ -109,10 +103,7 @@ fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
         printed.parse::<u64>().unwrap()
     };
     assert!(index("/l") < index("/l"));
-    for (program, code, why) in [
-        ("/nowhere/x", 127, "No such file"),
-        ("/etc/passwd", 126, "denied"),
-    ] {
+    for (program, code, why) in [("/nowhere/x", 127, "No such file"), ("/etc/passwd", 126, "denied")] {
         let refused = run(&["lock", "/l", program]);
         assert_eq!(refused.code, code);
         assert!(
@@ -141,26 +132,14 @@ fn a_command_does_not_outlive_its_guard() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let (url, file) = (store.url(), scratch.join("file"));
-    let args = [
-        "--endpoints",
-        &url,
-        "lock",
-        "/l",
-        "sh",
-        "-c",
-        &sleeper_script(&file),
-    ];
+    let args = ["--endpoints", &url, "lock", "/l", "sh", "-c", &sleeper_script(&file)];
     let mut held = Process::start(&mut berth().command(&args), &scratch.join("out"));
     wait_ready(&file, &mut held);
     let children = format!("/proc/{0}/task/{0}/children", held.id());
     let guard = std::fs::read_to_string(children).unwrap();
     kill(Pid::from_raw(guard.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
     assert_eq!(held.wait(TIMEOUT).code(), Some(1));
-    assert!(
-        held.output().contains("all processes were killed"),
-        "{}",
-        held.output()
-    );
+    assert!(held.output().contains("all processes were killed"), "{}", held.output());
     assert!(!is_running(&file));
 }
 
@@ -196,9 +175,7 @@ fn commands_exit_with_their_berth_parent() {
         wait_ready(&file, &mut process);
         process.signal(signal);
         process.wait(TIMEOUT);
-        until("the command to exit", TIMEOUT, || {
-            (!is_running(&file)).then_some(())
-        });
+        until("the command to exit", TIMEOUT, || (!is_running(&file)).then_some(()));
     }
 }
 

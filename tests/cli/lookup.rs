@@ -37,10 +37,7 @@ fn addresses_are_printed() {
     let scratch = Scratch::new();
     let store = start(&scratch);
     let lookup = |args: &[&str]| run(&store, &[&["lookup"], args].concat()).ok().to_owned();
-    assert_eq!(
-        lookup(&["web"]),
-        "10.0.0.2:53\n10.0.0.2:80\n10.0.0.3:80\n10.0.0.2:443"
-    );
+    assert_eq!(lookup(&["web"]), "10.0.0.2:53\n10.0.0.2:80\n10.0.0.3:80\n10.0.0.2:443");
     assert_eq!(lookup(&["web", "--port", "80"]), "10.0.0.2:80\n10.0.0.3:80");
     assert_eq!(lookup(&["web", "--port", "53/udp"]), "10.0.0.2:53");
     assert_eq!(lookup(&["web", "--prefix", "elsewhere/"]), "10.1.0.2:80");
@@ -80,11 +77,7 @@ fn filters_by_tag_and_reachability() {
     assert_eq!(lookup(&["--tag", "blog"]).ok(), "10.0.0.3:80");
     let missing = lookup(&["--tag", "other"]);
     assert_eq!(missing.code, 1);
-    assert!(
-        missing.stderr.contains("with the tag \"other\""),
-        "{}",
-        missing.stderr
-    );
+    assert!(missing.stderr.contains("with the tag \"other\""), "{}", missing.stderr);
     assert_eq!(lookup(&[]).ok(), "10.0.0.2:80\n10.0.0.3:80");
 }
 
@@ -130,11 +123,7 @@ fn watch_reprints_the_list_on_each_change() {
     wait_for_output(&watch, &expected);
     // A key that holds no address produces no output.
     run(&store, &["set", "/services/web/notes", "see the wiki"]).ok();
-    run(
-        &store,
-        &["set", "/services/web/80-tcp.0123456789ab", "10.0.0.3:80"],
-    )
-    .ok();
+    run(&store, &["set", "/services/web/80-tcp.0123456789ab", "10.0.0.3:80"]).ok();
     expected += "10.0.0.2:80\n10.0.0.3:80\n\n";
     wait_for_output(&watch, &expected);
     run(&store, &["rm", "--recursive", "/services"]).ok();

@@ -90,10 +90,7 @@ fn help_lists_every_command() {
 #[test]
 fn generates_completion_for_common_shells() {
     for shell in ["bash", "zsh", "fish"] {
-        assert!(
-            berth().run(&["completion", shell]).ok().contains("berth"),
-            "{shell}"
-        );
+        assert!(berth().run(&["completion", shell]).ok().contains("berth"), "{shell}");
     }
 }
 

@@ -49,10 +49,7 @@ fn imports_keys_from_v2_responses_and_pretty_json() {
     run(&["mkdir", "/old/empty"]).ok();
     let response = request(store.address(), "GET", "/v2/keys/?recursive=true", &[], b"").unwrap();
     let lines = run(&["export", "/old"]).stdout;
-    let lines: Vec<serde_json::Value> = lines
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let lines: Vec<serde_json::Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let formatted: String = lines.iter().map(|line| format!("{line:#}\n")).collect();
     for (name, text) in [
         ("answer", response.text()),
@@ -130,16 +127,7 @@ fn error_names_the_missing_interpreter_or_program() {
     for (args, expected) in [
         (&["run", "--rm", "windows"][..], &crlf_hints[..]),
         (
-            &[
-                "run",
-                "--rm",
-                "-v",
-                &dir_mount,
-                "-w",
-                "/scripts",
-                "app",
-                "./windows",
-            ],
+            &["run", "--rm", "-v", &dir_mount, "-w", "/scripts", "app", "./windows"],
             &crlf_hints,
         ),
         (&["run", "--rm", "-v", &file_mount, "app", "/one"], &crlf_hints),
@@ -158,17 +146,11 @@ fn error_names_the_missing_interpreter_or_program() {
             assert!(refused.stderr.contains(part), "{args:?}: {}", refused.stderr);
         }
     }
-    run(&[
-        "run", "-d", "--name", "up", "-v", &dir_mount, "app", "sleep", "1000",
-    ])
-    .ok();
+    run(&["run", "-d", "--name", "up", "-v", &dir_mount, "app", "sleep", "1000"]).ok();
     // As in Docker, the exec error appears on the command's stdout.
     let refused = run(&["exec", "up", "/scripts/windows"]);
     assert_eq!(refused.code, 127);
-    assert!(
-        refused.stdout.contains("Windows (CRLF) line endings"),
-        "{refused:?}"
-    );
+    assert!(refused.stdout.contains("Windows (CRLF) line endings"), "{refused:?}");
     run(&["rm", "-f", "up"]).ok();
     engine.teardown();
     engine.leftovers().expect_none();
@@ -195,19 +177,11 @@ fn commands_of_other_tools_suggest_berth_equivalent() {
         let refused = berth().run(args);
         assert!(matches!(refused.code, 1 | 2), "{args:?}: {}", refused.code);
         assert!(refused.stderr.contains(hint), "{args:?}: {}", refused.stderr);
-        assert!(
-            !refused.stderr.contains("similar"),
-            "{args:?}: {}",
-            refused.stderr
-        );
+        assert!(!refused.stderr.contains("similar"), "{args:?}: {}", refused.stderr);
     }
     // As a subcommand, the same name may mean something else.
     let inner = berth().run(&["container", "del", "x"]);
-    assert!(
-        inner.stderr.contains("Usage: berth container "),
-        "{}",
-        inner.stderr
-    );
+    assert!(inner.stderr.contains("Usage: berth container "), "{}", inner.stderr);
 }
 
 #[test]
@@ -223,14 +197,8 @@ fn usage_lines_show_only_required_arguments() {
     for (args, usage) in [
         (&["get"][..], "Usage: berth get [OPTIONS] <KEY>\n"),
         (&["tag", "a"], "Usage: berth tag [OPTIONS] <IMAGE> <NAME[:TAG]>\n"),
-        (
-            &["network", "create"],
-            "Usage: berth network create [OPTIONS] <NAME>\n",
-        ),
-        (
-            &["run"],
-            "Usage: berth run [OPTIONS] IMAGE [COMMAND] [ARGUMENT]...\n",
-        ),
+        (&["network", "create"], "Usage: berth network create [OPTIONS] <NAME>\n"),
+        (&["run"], "Usage: berth run [OPTIONS] IMAGE [COMMAND] [ARGUMENT]...\n"),
         (&["frobnicate"], "Usage: berth [OPTIONS] <COMMAND>\n"),
     ] {
         let output = with_variables(args);
@@ -249,14 +217,9 @@ fn connection_error_asks_whether_server_is_running() {
         &["compose", "ls"],
         &["version"],
     ] {
-        let refused =
-            berth().run(&[&["--host", &socket, "--endpoints", "http://127.0.0.1:1"], args].concat());
+        let refused = berth().run(&[&["--host", &socket, "--endpoints", "http://127.0.0.1:1"], args].concat());
         assert!(refused.code > 0, "{args:?}");
-        for part in [
-            "no such file or directory",
-            "is the engine running?",
-            "`berth dev`",
-        ] {
+        for part in ["no such file or directory", "is the engine running?", "`berth dev`"] {
             assert!(refused.stderr.contains(part), "{args:?}: {}", refused.stderr);
         }
     }
@@ -329,12 +292,7 @@ fn help_is_short_by_default_and_full_on_request() {
         }
         assert!(!full.contains("Commands:\n"), "{full}");
     }
-    assert!(
-        berth()
-            .run(&["help", "compose"])
-            .ok()
-            .contains("Commands:\n  up ")
-    );
+    assert!(berth().run(&["help", "compose"]).ok().contains("Commands:\n  up "));
 }
 
 /// An engine with the image `app`.
@@ -342,13 +300,7 @@ fn engine_with_app(scratch: &Scratch) -> Engine {
     need_root();
     let engine = Engine::start(&berth(), scratch, &[]);
     let rootfs = busybox_rootfs(scratch.path());
-    let imported = berth().run(&[
-        "--host",
-        &engine.host(),
-        "import",
-        rootfs.to_str().unwrap(),
-        "app",
-    ]);
+    let imported = berth().run(&["--host", &engine.host(), "import", rootfs.to_str().unwrap(), "app"]);
     assert!(imported.ok().starts_with("sha256:"));
     engine
 }

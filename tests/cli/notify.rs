@@ -74,19 +74,12 @@ fn lost_instances_are_reported_once() {
         ("web/80-tcp.1", "10.0.0.3:80"),
         ("db/1-tcp", "10.0.0.2:1"),
     ] {
-        run(
-            &store,
-            &["set", "--ttl", "600", &format!("/services/{key}"), address],
-        );
+        run(&store, &["set", "--ttl", "600", &format!("/services/{key}"), address]);
     }
     let (url, bodies) = start_webhook();
     let file = scratch.join("notices");
     let command = format!("cat >> {0}; echo >> {0}", file.display());
-    let notify = start(
-        &store,
-        &scratch,
-        &["notify", "--url", &url, "--command", &command],
-    );
+    let notify = start(&store, &scratch, &["notify", "--url", &url, "--command", &command]);
     until("the initial service listing", TIMEOUT, || {
         notify.output().contains("2 services are followed").then_some(())
     });
@@ -96,8 +89,7 @@ fn lost_instances_are_reported_once() {
     run(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);
     until("the notices", TIMEOUT, || {
         let text = fs::read_to_string(&file).unwrap_or_default();
-        (text.contains("web (1 left): 10.0.0.2:80 is gone") && text.contains("its host is gone"))
-            .then_some(())
+        (text.contains("web (1 left): 10.0.0.2:80 is gone") && text.contains("its host is gone")).then_some(())
     });
     store.kill();
     let store_lost = |document: &Value| document["notices"][0]["what"] == "store";

@@ -23,9 +23,7 @@ fn the_reference_has_every_setting() {
         for setting in settings(own) {
             seen += 1;
             let is_documented = page.lines().any(|row| {
-                let name = row
-                    .strip_prefix("| `")
-                    .and_then(|row| row.split(['`', ' ']).next());
+                let name = row.strip_prefix("| `").and_then(|row| row.split(['`', ' ']).next());
                 name == Some(setting.flag)
                     && setting
                         .default
@@ -51,9 +49,7 @@ fn settings(help: &str) -> Vec<Setting<'_>> {
             && let Some(flag) = name.split(' ').next()
         {
             found.push(Setting { flag, default: None });
-        } else if let Some(value) = text
-            .strip_prefix("[default: ")
-            .and_then(|rest| rest.strip_suffix(']'))
+        } else if let Some(value) = text.strip_prefix("[default: ").and_then(|rest| rest.strip_suffix(']'))
             && let Some(setting) = found.last_mut()
         {
             setting.default = Some(value).filter(|value| *value != "\"\"");

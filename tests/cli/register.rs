@@ -55,11 +55,7 @@ fn process_is_registered_while_healthy() {
         "--retries",
         "2",
     ];
-    let mut process = register(
-        &store,
-        &scratch,
-        &[&args[..], &["--", "sh", "-c", &script]].concat(),
-    );
+    let mut process = register(&store, &scratch, &[&args[..], &["--", "sh", "-c", &script]].concat());
     fs::write(&healthy_marker, "").unwrap();
     wait_for_addresses(&store, "db", address);
     fs::remove_file(&healthy_marker).unwrap();
@@ -121,8 +117,7 @@ fn registers_services_from_a_file_and_reloads_it() {
     save("db:\n  addr: x\n");
     let refused = berth().run(&["register", "--file", &path]);
     refused.assert_fails("services.yaml line 2: db: invalid value 'x'");
-    let two =
-        "db:\n  addr: [10.0.0.5:5432, 10.0.0.6:5432]\nweb:\n  addr: 10.0.0.5:80\n  check: 'script:test -e ";
+    let two = "db:\n  addr: [10.0.0.5:5432, 10.0.0.6:5432]\nweb:\n  addr: 10.0.0.5:80\n  check: 'script:test -e ";
     let marker = scratch.join("works").display().to_string();
     save(&format!("\u{feff}{two}{marker}'\n").replace('\n', "\r\n"));
     let mut process = register(&store, &scratch, &["--file", &path]);
@@ -133,8 +128,8 @@ fn registers_services_from_a_file_and_reloads_it() {
     save("db:\n  port: 1\n");
     until("the error to be logged", TIMEOUT, || {
         let logged = "stay as they are: ";
-        let logged = process.output().contains(logged)
-            && process.output().contains("line 2: db: there is no setting port");
+        let logged =
+            process.output().contains(logged) && process.output().contains("line 2: db: there is no setting port");
         logged.then_some(())
     });
     wait_for_addresses(&store, "web", "10.0.0.5:80");
@@ -173,17 +168,11 @@ fn initially_failing_check_is_reported() {
     let fails = start("fails", &url(closed, "health"));
     until("the reason on standard error", TIMEOUT, || {
         let output = fails.output();
-        let is_reported =
-            output.contains("not discoverable until its check succeeds") && output.contains("refused");
+        let is_reported = output.contains("not discoverable until its check succeeds") && output.contains("refused");
         is_reported.then_some(())
     });
     let why = until("the reason by berth why", TIMEOUT, || {
-        let nowhere = [
-            "--endpoints",
-            &store.url(),
-            "--host",
-            "unix:///nowhere/berth.sock",
-        ];
+        let nowhere = ["--endpoints", &store.url(), "--host", "unix:///nowhere/berth.sock"];
         let why = berth().run(&[&nowhere[..], &["why", "fails"]].concat());
         why.stdout.contains("unhealthy").then_some(why)
     });

@@ -42,11 +42,7 @@ fn wait_file(path: &std::path::Path, expected: &str) {
 fn files_are_replaced_atomically() {
     let scratch = Scratch::new();
     let mut store = Store::start(&berth(), &scratch);
-    let (source, target, reloads) = (
-        scratch.join("a.tmpl"),
-        scratch.join("a.conf"),
-        scratch.join("reloads"),
-    );
+    let (source, target, reloads) = (scratch.join("a.tmpl"), scratch.join("a.conf"), scratch.join("reloads"));
     fs::write(
         &source,
         "port {{getv \"/app/port\"}}\n{{range service \"web\"}}{{.host}} {{.port}}\n{{end}}",
@@ -59,9 +55,7 @@ fn files_are_replaced_atomically() {
     let check = "! grep bad {{.src}}";
     let template = start_template(&store, &scratch, &["--check", check, "--reload", &reload, &pair]);
     let wait_for_log = |message: &str| {
-        until(message, TIMEOUT, || {
-            template.output().contains(message).then_some(())
-        });
+        until(message, TIMEOUT, || template.output().contains(message).then_some(()));
     };
     wait_for_log("a.tmpl line 1: getv: there is no key /app/port");
     assert_eq!(fs::read_to_string(&target).unwrap(), "old\n");
@@ -69,10 +63,7 @@ fn files_are_replaced_atomically() {
     wait_file(&target, "port 1\n");
     set(&store, "/services/web/80-tcp", "10.0.0.2:80");
     wait_file(&target, "port 1\n10.0.0.2 80\n");
-    assert_eq!(
-        fs::metadata(&target).unwrap().permissions().mode() & 0o7777,
-        0o640
-    );
+    assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o7777, 0o640);
     set(&store, "/app/port", "bad");
     wait_for_log("port bad");
     assert_eq!(fs::read_to_string(&target).unwrap(), "port 1\n10.0.0.2 80\n");
@@ -126,8 +117,7 @@ fn templates_accept_bom_crlf_and_utf16() {
     render(b"\n\n{{if}}").assert_fails("a.tmpl line 3: ");
     render(b"global\n{{end}}\nlisten web\n").assert_fails("a.tmpl line 2: {{end}} is unexpected");
     render(b"global\n{{if true}}\nlisten web\n").assert_fails("a.tmpl line 2: {{if}} has no {{end}}");
-    render(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}")
-        .assert_fails("line 2: there is no .Valu, only .Key, .Value");
+    render(b"{{range gets \"/app/*\"}}\n{{.Valu}}{{end}}").assert_fails("line 2: there is no .Valu, only .Key, .Value");
     render(b"\n{{with json \"{}\"}}{{else}}{{(json \"{}\").x}}{{end}}")
         .assert_fails("line 2: (json \"{}\").x has no value");
     render(b"\n{{getv \"/x\"}}").assert_fails("a.tmpl line 2: getv: there is no key /x");
@@ -147,11 +137,7 @@ fn consul_template_syntax_is_compatible() {
         let ports = serde_json::json!([{"port": 80, "protocol": "tcp", "address": address}]);
         let document = serde_json::json!({"service": "web", "name": "web", "id": id, "host": "h", "image": "",
             "tags": [tag], "ports": ports, "state": "healthy", "reason": "", "since": ""});
-        set(
-            &store,
-            &format!("/services/_instances/web/{id}"),
-            &document.to_string(),
-        );
+        set(&store, &format!("/services/_instances/web/{id}"), &document.to_string());
         set(&store, &format!("/services/web/80-tcp.{id}"), &address);
     }
     set(&store, "/services/a.b/80-tcp", "10.0.0.3:80");
@@ -160,11 +146,7 @@ fn consul_template_syntax_is_compatible() {
         fs::write(&source, text).unwrap();
         run(&store, &["template", &source.to_string_lossy()])
     };
-    let list = |service: &str| {
-        render(&format!(
-            "{{{{range service {service}}}}}{{{{.Address}}}} {{{{end}}}}"
-        ))
-    };
+    let list = |service: &str| render(&format!("{{{{range service {service}}}}}{{{{.Address}}}} {{{{end}}}}"));
     for (service, expected) in [
         ("\"release.web\"", "10.0.0.1 "),
         ("\"other.web\"", ""),
@@ -180,8 +162,7 @@ fn consul_template_syntax_is_compatible() {
     assert_eq!(render(chosen).ok(), "10.0.0.2");
     render("{{range service \"web\"}}\n{{.NodeAddress}}{{end}}")
         .assert_fails("a.tmpl line 2: there is no .NodeAddress");
-    render("{{range services}}\n{{.Adress}}{{end}}")
-        .assert_fails("a.tmpl line 2: there is no .Adress, only .name");
+    render("{{range services}}\n{{.Adress}}{{end}}").assert_fails("a.tmpl line 2: there is no .Adress, only .name");
     render("{{range tree \"/x\"}}{{end}}").assert_fails("no function \"tree\": write gets \"/dir/*\"");
 }
 
@@ -212,10 +193,7 @@ fn renders_confd_template_resources() {
             scratch_path(dest)
         )
     };
-    let reload = format!(
-        "reload_cmd = \"cat {{{{.src}}}} >> {}\"\n",
-        scratch_path("reloads")
-    );
+    let reload = format!("reload_cmd = \"cat {{{{.src}}}} >> {}\"\n", scratch_path("reloads"));
     let web = "prefix = \"/prod\"\nkeys = [\"/web\"]\nmode = \"0600\"\ncheck_cmd = \"grep -q 80 {{.src}}\"\n";
     save(
         "conf.d/web.toml",
@@ -231,10 +209,7 @@ fn renders_confd_template_resources() {
     assert_eq!(read("web.conf"), "80 /web/port");
     assert_eq!(read("all.conf"), " /db/port=5432 /web/port=80");
     assert_eq!(read("reloads"), read("web.conf"));
-    let mode = fs::metadata(scratch.join("web.conf"))
-        .unwrap()
-        .permissions()
-        .mode();
+    let mode = fs::metadata(scratch.join("web.conf")).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o600);
     // The global prefix in `confd.toml` takes precedence. Resources are watched like any other template.
     save("confd.toml", "backend = \"etcdv2\"\nprefix = \"/test\"\n");
@@ -244,17 +219,11 @@ fn renders_confd_template_resources() {
     set(&store, "/test/a/port", "2");
     wait_file(&scratch.join("copy"), " /a/port=2");
     drop(template);
-    save(
-        "conf.d/web.toml",
-        &resource("web.tmpl", "web.conf", "owners = 1\n"),
-    );
+    save("conf.d/web.toml", &resource("web.tmpl", "web.conf", "owners = 1\n"));
     run(&store, &["template", "--once", &path]).assert_fails("web.toml line 5: unknown field `owners`");
     let pair = format!("{all}:{}", scratch_path("x"));
-    run(
-        &store,
-        &["template", "--once", "--reload", "echo {{.scr}}", &pair],
-    )
-    .assert_fails("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
+    run(&store, &["template", "--once", "--reload", "echo {{.scr}}", &pair])
+        .assert_fails("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
 }
 
 /// An HTTP server that responds with "ok" and counts requests.
@@ -324,11 +293,7 @@ listen web
 fn haproxy_keeps_serving_while_backends_change() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let (source, target, pid) = (
-        scratch.join("h.tmpl"),
-        scratch.join("haproxy.cfg"),
-        scratch.join("pid"),
-    );
+    let (source, target, pid) = (scratch.join("h.tmpl"), scratch.join("haproxy.cfg"), scratch.join("pid"));
     fs::write(&source, HAPROXY).unwrap();
     let front = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut backends = vec![Backend::start()];

@@ -59,12 +59,7 @@ fn clients_wait_for_store_and_survive_its_restart() {
     let mut next = client("next", &["lock", "--ttl", "10", "/l", "echo", "mine"]);
     let mut candidate = client("candidate", &["elect", "--ttl", "10", "/e", "two"]);
     until("both waiters to be queued", TIMEOUT, || {
-        let count = |name: &str| {
-            run(&["ls", &format!("/_etcd/mod/lock/{name}")])
-                .stdout
-                .lines()
-                .count()
-        };
+        let count = |name: &str| run(&["ls", &format!("/_etcd/mod/lock/{name}")]).stdout.lines().count();
         (count("l") == 2 && count("e") == 2).then_some(())
     });
     store.stop();

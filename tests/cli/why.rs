@@ -27,13 +27,7 @@ fn start(scratch: &Scratch) -> Store {
         ),
         (
             "_instances/api/bbbbbbbbbbbb",
-            instance(
-                "web2",
-                "bbbbbbbbbbbb",
-                "unhealthy",
-                "connection refused",
-                "10.0.0.3:80",
-            ),
+            instance("web2", "bbbbbbbbbbbb", "unhealthy", "connection refused", "10.0.0.3:80"),
         ),
         (
             "_instances/held/cccccccccccc",
@@ -54,12 +48,7 @@ fn start(scratch: &Scratch) -> Store {
 
 /// Runs berth against the store, with no engine available.
 fn run(store: &Store, args: &[&str]) -> CommandOutput {
-    let common = [
-        "--endpoints",
-        &store.url(),
-        "--host",
-        "unix:///nowhere/berth.sock",
-    ];
+    let common = ["--endpoints", &store.url(), "--host", "unix:///nowhere/berth.sock"];
     berth().run(&[&common[..], args].concat())
 }
 
@@ -95,11 +84,7 @@ fn prints_one_line_per_instance() {
             0,
             "/services/local/80-tcp: found at 127.0.0.1:80, its address is loopback",
         ),
-        (
-            "local",
-            0,
-            "/services/local/81-tcp: not found: its value is no address",
-        ),
+        ("local", 0, "/services/local/81-tcp: not found: its value is no address"),
         (
             "nobody",
             1,
@@ -112,10 +97,7 @@ fn prints_one_line_per_instance() {
         ),
     ] {
         let output = why(name);
-        assert!(
-            output.0 == code && output.1.contains(expected),
-            "{name}: {output:?}"
-        );
+        assert!(output.0 == code && output.1.contains(expected), "{name}: {output:?}");
     }
 }
 

@@ -74,21 +74,13 @@ fn buildx_builds_a_directory() {
     first.ok();
     assert_contains_all(
         &first.stderr,
-        &[
-            "COPY . /app/",
-            "secret has abc",
-            "exporting to image",
-            "naming to",
-        ],
+        &["COPY . /app/", "secret has abc", "exporting to image", "naming to"],
     );
     assert!(!first.stderr.contains("CACHED"), "{}", first.stderr);
     let output = fixture.docker(&["run", "--rm", "app"]);
     assert_eq!(output.ok(), "tool\nversion 7\nkept");
     let files = fixture.docker(&["run", "--rm", "other:2", "ls", "/app", "/app/big"]);
-    assert_eq!(
-        files.ok(),
-        "/app:\nDockerfile\nbig\nkept\nmany\n\n/app/big:\nneeded"
-    );
+    assert_eq!(files.ok(), "/app:\nDockerfile\nbig\nkept\nmany\n\n/app/big:\nneeded");
     let named = fixture.docker(&["run", "--rm", "other:2", "cat", "/app/many/ümlaut"]);
     assert_eq!(named.ok(), "x");
     let labels = fixture.docker(&["inspect", "--format={{.Id}} {{.Config.Labels.by}}", "app"]);
@@ -186,11 +178,7 @@ CMD [\"cat\", \"/source/a\", \"/mounted\"]
 #[test]
 fn additional_build_contexts_can_be_directories_or_images() {
     let fixture = DockerFixture::new();
-    let source = [
-        ("a", "from a folder\n"),
-        ("left", "x"),
-        (".dockerignore", "left\n"),
-    ];
+    let source = [("a", "from a folder\n"), ("left", "x"), (".dockerignore", "left\n")];
     let source = fixture.dir_with_files("source", &source);
     let dir = fixture.dir_with_files(
         "contexts",
@@ -255,20 +243,14 @@ fn two_services_share_a_build_context() {
         fixture.docker(&[&project, arguments].concat())
     };
     let up = compose(&["up", "--build"]);
-    assert_contains_all(
-        up.ok(),
-        &["one-1  | shared", "one-1  | further", "two-1  | shared"],
-    );
+    assert_contains_all(up.ok(), &["one-1  | shared", "one-1  | further", "two-1  | shared"]);
     compose(&["down", "-t", "0"]).ok();
     fixture.finish();
 }
 
 /// Runs the command with `file` as stdin.
 fn with_input(mut command: Command, file: &Path) -> CommandOutput {
-    run(
-        command.stdin(Stdio::from(fs::File::open(file).unwrap())),
-        LONG_TIMEOUT,
-    )
+    run(command.stdin(Stdio::from(fs::File::open(file).unwrap())), LONG_TIMEOUT)
 }
 
 #[test]
@@ -286,14 +268,10 @@ fn builds_from_stdin() {
     tar.arg("-czf").arg(&archive).args(["-C", &dir, "."]);
     run(&mut tar, LONG_TIMEOUT).ok();
     with_input(fixture.command(&["build", "-t", "archive", "-"]), &archive).ok();
-    assert_eq!(
-        fixture.docker(&["run", "--rm", "archive"]).ok(),
-        "from an archive"
-    );
+    assert_eq!(fixture.docker(&["run", "--rm", "archive"]).ok(), "from an archive");
 
     let dockerfile =
-        Path::new(&fixture.dir_with_files("alone", &[("text", "FROM base\nCMD [\"echo\", \"alone\"]\n")]))
-            .join("text");
+        Path::new(&fixture.dir_with_files("alone", &[("text", "FROM base\nCMD [\"echo\", \"alone\"]\n")])).join("text");
     with_input(fixture.command(&["build", "-t", "alone", "-"]), &dockerfile).ok();
     assert_eq!(fixture.docker(&["run", "--rm", "alone"]).ok(), "alone");
     let outside = with_input(
@@ -313,9 +291,7 @@ fn build_output_exports_files_instead_of_an_image() {
     let dir = fixture.dir_with_files("files", &[("Dockerfile", text), ("never/needed", "x")]);
     let (to, archive) = (fixture.scratch.join("to"), fixture.scratch.join("to.tar"));
     let before = fixture.docker(&["images", "-aq"]);
-    fixture
-        .docker(&["build", "--output", to.to_str().unwrap(), &dir])
-        .ok();
+    fixture.docker(&["build", "--output", to.to_str().unwrap(), &dir]).ok();
     for name in ["file", "same", "link"] {
         assert_eq!(fs::read_to_string(to.join(name)).unwrap(), "built\n", "{name}");
     }
@@ -349,22 +325,15 @@ fn build_uses_registry_credentials_for_base_image() {
     let gate = RegistryProxy::open(registry.address(), rules);
     let host = gate.address().to_string();
     let (base, app) = (format!("{host}/team/base"), format!("{host}/team/app:1"));
-    fixture
-        .docker(&["login", "-u", "ann", "-p", "secret", &host])
-        .ok();
+    fixture.docker(&["login", "-u", "ann", "-p", "secret", &host]).ok();
     fixture.docker(&["tag", "base", &base]).ok();
     fixture.docker(&["push", &base]).ok();
     fixture.docker(&["rmi", &base]).ok();
     let text = format!("FROM {base}\nRUN echo private > /file\n");
     let dir = fixture.dir_with_files("private", &[("Dockerfile", &text)]);
-    fixture
-        .docker(&["buildx", "build", "--push", "-t", &app, &dir])
-        .ok();
+    fixture.docker(&["buildx", "build", "--push", "-t", &app, &dir]).ok();
     fixture.docker(&["rmi", &app, &base]).ok();
-    assert_eq!(
-        fixture.docker(&["run", "--rm", &app, "cat", "/file"]).ok(),
-        "private"
-    );
+    assert_eq!(fixture.docker(&["run", "--rm", &app, "cat", "/file"]).ok(), "private");
 
     fixture.docker(&["logout", &host]).ok();
     let refused = fixture.docker(&["build", "--pull", &dir]);
@@ -415,15 +384,8 @@ fn missing_credential_helper_is_tolerated() {
         let warned = done.stderr.matches("continuing without a login").count();
         assert_eq!(warned, 1, "{}", done.stderr);
     }
-    berth(&[
-        "login",
-        "-u",
-        "ann",
-        "-p",
-        "secret",
-        &registry.address().to_string(),
-    ])
-    .assert_fails("docker-credential-desktop");
+    berth(&["login", "-u", "ann", "-p", "secret", &registry.address().to_string()])
+        .assert_fails("docker-credential-desktop");
     drop(registry);
     fixture.finish();
 }
@@ -556,11 +518,7 @@ fn docker_builtin_buildkit_client_builds() {
     let fixture = DockerFixture::new();
     let dir = fixture.dir_with_files(
         "older",
-        &[
-            ("Dockerfile", APP_DOCKERFILE),
-            ("kept", "kept\n"),
-            ("token", "abcdef"),
-        ],
+        &[("Dockerfile", APP_DOCKERFILE), ("kept", "kept\n"), ("token", "abcdef")],
     );
     let build = |arguments: &[&str]| {
         let mut docker = clean_command("/usr/bin/docker", fixture.scratch.path());

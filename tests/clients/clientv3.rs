@@ -10,8 +10,7 @@ use crate::etcdctl3::{Etcdctl, etcdctl_3_4};
 use crate::members::Members;
 use crate::network::in_own_network;
 use crate::programs::{
-    ETCD_SOURCES, LONG_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode,
-    source_path,
+    ETCD_SOURCES, LONG_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode, source_path,
 };
 
 /// The Go test that relies on this harness to kill members.
@@ -41,16 +40,10 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
     let suite = suite();
     in_own_network(|| {
         let mut members = Members::start();
-        let listed = run(
-            clean_command(&suite, members.dir()).arg("-test.list=."),
-            LONG_TIMEOUT,
-        );
+        let listed = run(clean_command(&suite, members.dir()).arg("-test.list=."), LONG_TIMEOUT);
         for name in listed.ok().lines().filter(|name| *name != MEMBER_KILL_TEST) {
             let finished = run(&mut command(&suite, &members, name), LONG_TIMEOUT);
-            assert!(
-                finished.ok().contains(&format!("--- PASS: {name} ")),
-                "{finished:?}"
-            );
+            assert!(finished.ok().contains(&format!("--- PASS: {name} ")), "{finished:?}");
             println!("{name} passed");
         }
 
@@ -73,10 +66,7 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
         Etcdctl::new(&etcdctl_3_4(), &members.urls(), members.dir()).ok("put /stop now");
         assert!(bank.wait(LONG_TIMEOUT).success());
         let output = bank.output();
-        assert!(
-            output.contains(&format!("--- PASS: {MEMBER_KILL_TEST} ")),
-            "{output}"
-        );
+        assert!(output.contains(&format!("--- PASS: {MEMBER_KILL_TEST} ")), "{output}");
         let transfers = output.lines().find(|line| line.ends_with("transfers")).unwrap();
         println!(
             "{KILL_COUNT} kills, {transfers}, {} mutex handoffs",

@@ -34,10 +34,7 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
         fs::create_dir_all(place.parent().unwrap()).unwrap();
         fs::write(place, text).unwrap();
     }
-    let mut compose = clean_command(
-        programs.join("usr/libexec/docker/cli-plugins/docker-compose"),
-        root,
-    );
+    let mut compose = clean_command(programs.join("usr/libexec/docker/cli-plugins/docker-compose"), root);
     compose.current_dir(&dir);
     for (name, value) in &case.variables {
         let is_home = name == "HOME";
@@ -57,10 +54,7 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
             services.push(arg);
         }
     }
-    let finished = run(
-        compose.args(["config", "--format=json"]).args(services),
-        SHORT_TIMEOUT,
-    );
+    let finished = run(compose.args(["config", "--format=json"]).args(services), SHORT_TIMEOUT);
     match finished.code {
         0 => Ok(finished.stdout.replace(&*root.to_string_lossy(), "")),
         _ => Err(finished.stderr),

@@ -26,9 +26,7 @@ pub(crate) fn debian13_clients_dir() -> PathBuf {
     require_package("/usr/bin/apt-get", "apt");
     install_once("docker-debian-13", |dir| {
         let mut script = Command::new(source_path("debian13.sh"));
-        script
-            .arg(dir)
-            .args(["docker-cli", "docker-buildx", "docker-compose"]);
+        script.arg(dir).args(["docker-cli", "docker-buildx", "docker-compose"]);
         script
     })
 }

@@ -31,10 +31,7 @@ fn member(server: &Server, number: u16) -> (Process, SocketAddr) {
         .arg(format!("--advertise-client-urls={client}"))
         .arg(format!("--listen-peer-urls={peer}"))
         .arg(format!("--initial-advertise-peer-urls={peer}"))
-        .arg(format!(
-            "--discovery={}/v2/keys/_etcd/registry/{TOKEN}",
-            server.url()
-        ));
+        .arg(format!("--discovery={}/v2/keys/_etcd/registry/{TOKEN}", server.url()));
     let log = server.dir().join(format!("member{number}.log"));
     (Process::start(&mut command, &log), address)
 }
@@ -50,20 +47,12 @@ fn three_etcd_members_find_each_other_through_the_store() {
     in_own_network(|| {
         let server = Server::start();
         let registry = format!("/v2/keys/_etcd/registry/{TOKEN}");
-        let created = server.request(
-            "PUT",
-            &format!("{registry}/_config/size"),
-            &format!("value={MEMBERS}"),
-        );
+        let created = server.request("PUT", &format!("{registry}/_config/size"), &format!("value={MEMBERS}"));
         assert_eq!(created.status, 201, "{}", created.text());
         let mut first = member(&server, 0);
         until("the first member's entry", SHORT_TIMEOUT, || {
             let listed = server.request("GET", &registry, "").json();
-            assert!(
-                first.0.exit_status().is_none(),
-                "etcd exited: {}",
-                first.0.output()
-            );
+            assert!(first.0.exit_status().is_none(), "etcd exited: {}", first.0.output());
             (listed["node"]["nodes"].as_array()?.len() == 1).then_some(())
         });
         // The first member watches the discovery key for the others.
@@ -74,11 +63,7 @@ fn three_etcd_members_find_each_other_through_the_store() {
         members.extend((1..MEMBERS).map(|number| member(&server, number)));
         for (process, address) in &mut members {
             until("a member's health", LONG_TIMEOUT, || {
-                assert!(
-                    process.exit_status().is_none(),
-                    "etcd exited: {}",
-                    process.output()
-                );
+                assert!(process.exit_status().is_none(), "etcd exited: {}", process.output());
                 healthy(*address)
             });
         }
@@ -114,9 +99,7 @@ fn expect_entries(server: &Server, registry: &str) {
 
 /// Asserts that a write to one member is readable from all others.
 fn expect_one_cluster(members: &[(Process, SocketAddr)]) {
-    let listed = form_request(members[0].1, "GET", "/v2/members", "")
-        .unwrap()
-        .json();
+    let listed = form_request(members[0].1, "GET", "/v2/members", "").unwrap().json();
     assert_eq!(listed["members"].as_array().unwrap().len(), usize::from(MEMBERS));
     let written = form_request(members[0].1, "PUT", "/v2/keys/shared", "value=seen").unwrap();
     assert_eq!(written.status, 201, "{}", written.text());
@@ -133,9 +116,5 @@ fn expect_extra_member_rejected(server: &Server) {
     let (mut process, _) = member(server, MEMBERS);
     let status = process.wait(LONG_TIMEOUT);
     assert!(!status.success());
-    assert!(
-        process.output().contains("cluster is full"),
-        "{}",
-        process.output()
-    );
+    assert!(process.output().contains("cluster is full"), "{}", process.output());
 }

@@ -13,8 +13,7 @@ use berth_harness::{CommandOutput, Scratch, run};
 
 use crate::network::in_own_network;
 use crate::programs::{
-    ETCD_SOURCES, SHORT_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode,
-    source_path,
+    ETCD_SOURCES, SHORT_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode, source_path,
 };
 use crate::server::{Server, is_reference};
 
@@ -79,11 +78,7 @@ fn run_test(suites: &Suites, name: &str) -> CommandOutput {
     symlink(etcd, programs.join("etcd")).unwrap();
     symlink("/usr/bin/etcdctl", programs.join("etcdctl")).unwrap();
     // The tests expect their certificates two directories up.
-    symlink(
-        Path::new(ETCD_SOURCES).join("integration"),
-        scratch.join("integration"),
-    )
-    .unwrap();
+    symlink(Path::new(ETCD_SOURCES).join("integration"), scratch.join("integration")).unwrap();
     let mut command = clean_command("/usr/bin/unshare", &work_dir);
     command
         .args(["--pid", "--fork", "--kill-child=KILL", "--mount-proc"])
@@ -150,10 +145,7 @@ fn etcds_own_end_to_end_tests_pass() {
         SHORT_TIMEOUT,
     );
     let names: Vec<&str> = listed.ok().lines().collect();
-    assert!(
-        names.len() >= filter.map_or(EXPECTED_TEST_COUNT, |_| 1),
-        "{names:?}"
-    );
+    assert!(names.len() >= filter.map_or(EXPECTED_TEST_COUNT, |_| 1), "{names:?}");
 
     let exceptions = exceptions();
     let failed = run_and_collect_failures(&suites, &names, &exceptions);

@@ -46,10 +46,7 @@ impl Etcdctl<'_> {
     /// Asserts that the server rejects the command with `error`, e.g. `100: Key not found (/k)`.
     fn expect_error(&self, arguments: &[&str], error: &str) {
         let finished = self.run(arguments);
-        assert_eq!(
-            finished.code, EXIT_SERVER_ERROR,
-            "etcdctl {arguments:?}: {finished:?}"
-        );
+        assert_eq!(finished.code, EXIT_SERVER_ERROR, "etcdctl {arguments:?}: {finished:?}");
         assert!(
             finished.stderr.starts_with(&format!("Error:  {error} [")),
             "etcdctl {arguments:?}: {}",
@@ -118,10 +115,7 @@ fn etcdctl_compare_and_swap_and_compare_and_delete() {
             &format!("101: Compare failed ([1 != {index}])"),
         );
         assert_eq!(ctl.ok(&["set", "/a", "3", "--swap-with-index", &index]), "3");
-        ctl.expect_error(
-            &["rm", "/a", "--with-value", "no"],
-            "101: Compare failed ([no != 3])",
-        );
+        ctl.expect_error(&["rm", "/a", "--with-value", "no"], "101: Compare failed ([no != 3])");
         ctl.ok(&["rm", "/a", "--with-value", "3"]);
         ctl.ok(&["set", "/a", "4"]);
         let index = ctl.json(&["get", "/a"])["node"]["modifiedIndex"].to_string();
@@ -146,10 +140,7 @@ fn etcdctl_creates_lists_and_removes_directories() {
         ctl.ok(&["updatedir", "/s", "--ttl", "200"]);
         let left = ctl.json(&["ls", "/s"])["node"]["ttl"].as_i64().unwrap();
         assert!((190..=200).contains(&left), "{left} s");
-        ctl.expect_error(
-            &["updatedir", "/none", "--ttl", "200"],
-            "100: Key not found (/none)",
-        );
+        ctl.expect_error(&["updatedir", "/none", "--ttl", "200"], "100: Key not found (/none)");
         assert_eq!(
             ctl.ok(&["ls", "--sort", "--recursive", "-p", "/"]),
             "/d/\n/d/e/\n/d/e/f/\n/d/k\n/s/"
@@ -178,10 +169,7 @@ fn etcdctl_creates_in_order_keys() {
         let keys = ctl.ok(&["ls", "--sort", "/queue"]);
         let values: Vec<String> = keys.lines().map(|key| ctl.ok(&["get", key])).collect();
         assert_eq!(values, ["one", "two", "three"]);
-        assert!(
-            keys.lines().all(|key| key.len() == "/queue/".len() + 20),
-            "{keys}"
-        );
+        assert!(keys.lines().all(|key| key.len() == "/queue/".len() + 20), "{keys}");
     });
 }
 
@@ -211,17 +199,12 @@ fn etcdctl_watches_live_and_historical_events() {
         assert!(now.wait(SHORT_TIMEOUT).success(), "{}", now.output());
         assert_eq!(now.output().trim_end(), "1");
 
-        let index = ctl.json(&["get", "/w"])["node"]["modifiedIndex"]
-            .as_u64()
-            .unwrap();
+        let index = ctl.json(&["get", "/w"])["node"]["modifiedIndex"].as_u64().unwrap();
         ctl.ok(&["rm", "/w"]);
         // `--after-index` is the last index that the caller has already seen.
         let before = (index - 1).to_string();
         let past = ctl.json(&["watch", "/w", "--after-index", &before]);
-        assert_eq!(
-            (&past["action"], &past["node"]["value"]),
-            (&"set".into(), &"1".into())
-        );
+        assert_eq!((&past["action"], &past["node"]["value"]), (&"set".into(), &"1".into()));
         let past = ctl.json(&["watch", "/w", "--after-index", &index.to_string()]);
         assert_eq!(past["action"], "delete");
 
@@ -244,10 +227,7 @@ fn etcdctl_runs_a_program_for_each_event() {
     with_etcdctl(|ctl| {
         let output = ctl.0.dir().join("exec");
         let line = "echo $ETCD_WATCH_ACTION $ETCD_WATCH_KEY $ETCD_WATCH_VALUE $ETCD_WATCH_MODIFIED_INDEX";
-        let mut program = ctl.watch(
-            &["exec-watch", "--recursive", "/x", "--", "sh", "-c", line],
-            &output,
-        );
+        let mut program = ctl.watch(&["exec-watch", "--recursive", "/x", "--", "sh", "-c", line], &output);
         let first = ctl.json(&["set", "/x/k", "v1"])["node"]["modifiedIndex"].to_string();
         let second = ctl.json(&["set", "/x/k", "v2"])["node"]["modifiedIndex"].to_string();
         let expected = format!("set /x/k v1 {first}\nset /x/k v2 {second}\n");

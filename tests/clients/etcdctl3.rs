@@ -81,10 +81,7 @@ impl Etcdctl {
     /// Grants a lease and returns its ID.
     fn grant(&self, seconds: u32) -> String {
         let output = self.ok(&format!("lease grant {seconds}"));
-        assert!(
-            output.ends_with(&format!("granted with TTL({seconds}s)")),
-            "{output}"
-        );
+        assert!(output.ends_with(&format!("granted with TTL({seconds}s)")), "{output}");
         output.split(' ').nth(1).unwrap().to_owned()
     }
 
@@ -92,10 +89,7 @@ impl Etcdctl {
     fn txn(&self, parts: [&str; 3]) -> String {
         let input = self.dir.join("txn");
         fs::write(&input, parts.map(|part| format!("{part}\n\n")).concat()).unwrap();
-        let finished = run(
-            self.command("txn").stdin(File::open(input).unwrap()),
-            SHORT_TIMEOUT,
-        );
+        let finished = run(self.command("txn").stdin(File::open(input).unwrap()), SHORT_TIMEOUT);
         finished.ok().to_owned()
     }
 }
@@ -158,9 +152,7 @@ fn etcdctl_3_reads_and_writes_keys_and_revisions() {
         let compacted = "required revision has been compacted";
         etcdctl.run("get /b --rev 5").assert_fails(compacted);
         etcdctl.run("watch /b --rev 5").assert_fails(compacted);
-        etcdctl
-            .run("get /b --rev 99")
-            .assert_fails("is a future revision");
+        etcdctl.run("get /b --rev 99").assert_fails("is a future revision");
         assert_eq!(etcdctl.ok("get /a/1 --rev 6"), "/a/1\nuno");
     });
 }
@@ -212,9 +204,7 @@ fn etcdctl_3_leases_locks_and_elections() {
 #[test]
 fn etcdctl_3_manages_user_permissions() {
     with_each_version(|etcdctl| {
-        etcdctl
-            .run("auth enable")
-            .assert_fails("root user does not exist");
+        etcdctl.run("auth enable").assert_fails("root user does not exist");
         for line in [
             "user add root:secret",
             "user add alice:hers",
@@ -243,10 +233,7 @@ fn etcdctl_3_manages_user_permissions() {
         etcdctl
             .run("--user alice:hers get /app/a")
             .assert_fails("permission denied");
-        assert_eq!(
-            etcdctl.ok("--user root:secret auth disable"),
-            "Authentication Disabled"
-        );
+        assert_eq!(etcdctl.ok("--user root:secret auth disable"), "Authentication Disabled");
         assert_eq!(etcdctl.ok("get /app/a"), "/app/a\n1");
     });
 }
@@ -254,12 +241,7 @@ fn etcdctl_3_manages_user_permissions() {
 /// Each member's ID and the leader ID it reports.
 fn statuses(etcdctl: &Etcdctl) -> Vec<(u64, u64)> {
     let output = etcdctl.json("endpoint status");
-    let ids = |status: &Value| {
-        Some((
-            status["header"]["member_id"].as_u64()?,
-            status["leader"].as_u64()?,
-        ))
-    };
+    let ids = |status: &Value| Some((status["header"]["member_id"].as_u64()?, status["leader"].as_u64()?));
     let all = output.as_array().unwrap().iter();
     all.map(|one| ids(&one["Status"]).unwrap_or_default()).collect()
 }
@@ -286,10 +268,7 @@ fn etcdctl_3_administers_three_members_and_survives_leader_failure() {
             let id = statuses(&etcdctl)[next].0;
             etcdctl.ok(&format!("move-leader {id:x}"));
             until("all members to report the new leader", SHORT_TIMEOUT, || {
-                statuses(&etcdctl)
-                    .iter()
-                    .all(|(_, leader)| *leader == id)
-                    .then_some(())
+                statuses(&etcdctl).iter().all(|(_, leader)| *leader == id).then_some(())
             });
 
             let key = format!("key{round}");

@@ -35,10 +35,7 @@ fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
         let ours = Etcdctl::new(&program, &server.url(), server.dir());
         let theirs = Etcdctl::new(&program, &format!("http://{}", etcd.address()), scratch.path());
         for (line, passed) in [
-            (
-                "check perf --load s --auto-compact --auto-defrag",
-                "PASS: Throughput",
-            ),
+            ("check perf --load s --auto-compact --auto-defrag", "PASS: Throughput"),
             (
                 "check datascale --load s --auto-compact",
                 "PASS: Approximate system memory",

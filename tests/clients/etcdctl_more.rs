@@ -136,9 +136,7 @@ fn users_roles_and_auth() {
             0
         );
         assert_eq!(ctl.ok(&["--username", "alice:two", "get", "/app/k"]), "1");
-        ctl.ok(&[
-            "-u", "root:pw", "role", "revoke", "app", "--path", "/app/*", "--write",
-        ]);
+        ctl.ok(&["-u", "root:pw", "role", "revoke", "app", "--path", "/app/*", "--write"]);
         assert_eq!(ctl.run(&["-u", "alice:two", "set", "/app/k", "2"]).code, 4);
         ctl.ok(&["-u", "root:pw", "user", "revoke", "alice", "--roles", "app"]);
         assert_eq!(ctl.run(&["-u", "alice:two", "get", "/app/k"]).code, 4);
@@ -177,9 +175,7 @@ fn long_running_commands_keep_running() {
         ctl.ok(&["mk", "/w/c", "3"]);
         until("live events", SHORT_TIMEOUT, || {
             let seen = (watch.output(), exec.output());
-            let both = seen
-                .0
-                .ends_with("[delete] /w/a\nPrevNode.Value: 1\n[create] /w/c\n3\n")
+            let both = seen.0.ends_with("[delete] /w/a\nPrevNode.Value: 1\n[create] /w/c\n3\n")
                 && seen.1.ends_with("create /w/c 3\n");
             both.then_some(())
         });
@@ -196,11 +192,7 @@ fn long_running_commands_keep_running() {
 /// Runs `etcdctl` with `/etc/resolv.conf` pointing at the test's DNS server.
 fn with_resolver(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
     let dir = ctl.server.dir();
-    std::fs::write(
-        dir.join("resolv.conf"),
-        "nameserver 127.0.0.1\noptions attempts:1\n",
-    )
-    .unwrap();
+    std::fs::write(dir.join("resolv.conf"), "nameserver 127.0.0.1\noptions attempts:1\n").unwrap();
     let script = "mount --bind resolv.conf /etc/resolv.conf && exec \"$@\"";
     let mut command = clean_command("unshare", dir);
     command.env("ETCDCTL_API", "2");
@@ -214,17 +206,9 @@ fn discovers_members_via_dns_srv() {
     with_both_at(NON_DEFAULT_PORT, |ctl| {
         ctl.ok(&["--endpoints", &ctl.server.url(), "set", "/k", "found"]);
         let own = SocketAddr::from(([127, 0, 0, 1], 53));
-        let dns = Dns::start_at(
-            own,
-            srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]),
-        );
+        let dns = Dns::start_at(own, srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]));
         let found = with_resolver(ctl, &["-D", "example.test", "--insecure-discovery", "get", "/k"]);
-        assert_eq!(
-            (found.code, found.stdout.trim_end()),
-            (0, "found"),
-            "{}",
-            found.stderr
-        );
+        assert_eq!((found.code, found.stdout.trim_end()), (0, "found"), "{}", found.stderr);
         let found = with_resolver(
             ctl,
             &[
@@ -235,22 +219,13 @@ fn discovers_members_via_dns_srv() {
                 "list",
             ],
         );
-        assert!(
-            found.code == 0 && found.stdout.contains("isLeader=true"),
-            "{found:?}"
-        );
+        assert!(found.code == 0 && found.stdout.contains("isLeader=true"), "{found:?}");
         assert!(dns.query_count() > 0);
         // Discovered non-TLS endpoints are used only with `--insecure-discovery`.
         let refused = with_resolver(ctl, &["-D", "example.test", "get", "/k"]);
         let expected = "ignoring discovered insecure endpoint \"http://localhost";
-        assert!(
-            refused.code != 0 && refused.stderr.contains(expected),
-            "{refused:?}"
-        );
-        let unknown = with_resolver(
-            ctl,
-            &["-D", "elsewhere.test", "--insecure-discovery", "get", "/k"],
-        );
+        assert!(refused.code != 0 && refused.stderr.contains(expected), "{refused:?}");
+        let unknown = with_resolver(ctl, &["-D", "elsewhere.test", "--insecure-discovery", "get", "/k"]);
         assert!(unknown.code != 0 && !unknown.stderr.is_empty(), "{unknown:?}");
     });
 }

@@ -48,11 +48,7 @@ impl Project {
         let plugins = scratch.join("docker/cli-plugins");
         fs::create_dir_all(&plugins).unwrap();
         let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
-        symlink(
-            debian13_clients_dir().join(plugin),
-            plugins.join("docker-compose"),
-        )
-        .unwrap();
+        symlink(debian13_clients_dir().join(plugin), plugins.join("docker-compose")).unwrap();
         let project = Self(scratch);
         project.write(file);
         project
@@ -110,11 +106,7 @@ fn projects_are_the_same_from_every_host_with_each_client() {
         let page = compose(client, 0, &["exec", "-T", "web", "wget", "-qO-", "http://db/"]);
         assert_eq!(page, "it is me\n");
         assert!(compose(client, 0, &["logs", "web"]).contains("from web"));
-        assert_eq!(
-            compose(client, 0, &["ps", "-q"]).lines().count(),
-            2,
-            "client {client}"
-        );
+        assert_eq!(compose(client, 0, &["ps", "-q"]).lines().count(), 2, "client {client}");
         // A second `up` does not recreate unchanged containers.
         let before = hosts.docker(1)[0].ok(&["ps", "-q"]);
         compose(client, 0, &["up", "-d"]);
@@ -162,11 +154,7 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
         for version in [1, 2] {
             project.write(&placed_project(version));
             compose(&["up", "-d"]);
-            assert_eq!(
-                target_host.ok(&["ps", "-q"]).lines().count(),
-                10,
-                "client {client}"
-            );
+            assert_eq!(target_host.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
             let output = compose(&[
                 "exec",
                 "-T",

@@ -73,9 +73,7 @@ impl Kubernetes {
     fn serve(&self) -> Process {
         let started = Instant::now();
         let mut command = clean_command(self.programs.join("kube-apiserver"), &self.dir);
-        command
-            .args(APISERVER_FLAGS)
-            .args(["--etcd-servers", &self.members]);
+        command.args(APISERVER_FLAGS).args(["--etcd-servers", &self.members]);
         let mut server = Process::start(&mut command, &self.dir.join("apiserver.log"));
         until("a ready apiserver", START_TIMEOUT, || {
             assert_eq!(server.exit_status(), None);
@@ -88,11 +86,7 @@ impl Kubernetes {
     fn kubectl(&self, line: &str) -> Command {
         let mut command = clean_command(self.programs.join("kubectl"), &self.dir);
         command
-            .args([
-                "--server=https://127.0.0.1:6443",
-                "--token=secret",
-                "--namespace=shop",
-            ])
+            .args(["--server=https://127.0.0.1:6443", "--token=secret", "--namespace=shop"])
             .arg("--certificate-authority=certificates/apiserver.crt")
             .args(line.split(' '));
         command
@@ -112,9 +106,7 @@ impl Kubernetes {
     /// Name, resource version and data of every ConfigMap, read with pagination.
     fn config_maps(&self) -> Vec<String> {
         let columns = "custom-columns=N:.metadata.name,V:.metadata.resourceVersion,D:.data.value";
-        let listed = self.run(&format!(
-            "get configmaps --chunk-size=50 --no-headers -o {columns}"
-        ));
+        let listed = self.run(&format!("get configmaps --chunk-size=50 --no-headers -o {columns}"));
         let line = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         listed.ok().lines().map(line).collect()
     }
@@ -205,8 +197,7 @@ impl Workload {
                 self.created.lock().unwrap().insert(name);
             }
             let target = format!("{CONFIGMAPS_PATH}/counter");
-            let Some(read) = api_request("GET", &target, &Value::Null).filter(|read| read.status == 200)
-            else {
+            let Some(read) = api_request("GET", &target, &Value::Null).filter(|read| read.status == 200) else {
                 continue;
             };
             let mut counter = read.json();
@@ -241,9 +232,7 @@ impl Workload {
     fn wait_for_more(&self) {
         let count = || self.created.lock().unwrap().len();
         let expected = count() + OBJECTS_PER_PHASE;
-        until("more objects", LONG_TIMEOUT * 2, || {
-            (count() >= expected).then_some(())
-        });
+        until("more objects", LONG_TIMEOUT * 2, || (count() >= expected).then_some(()));
     }
 }
 
@@ -299,12 +288,10 @@ fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
     let events = expected.len() + counted.len();
     let watched_values = until("the last event of the watch", LONG_TIMEOUT, || {
         workload.poll_watch();
-        Some(workload.watched.lock().unwrap().1.clone())
-            .filter(|watched_values| watched_values.len() >= events)
+        Some(workload.watched.lock().unwrap().1.clone()).filter(|watched_values| watched_values.len() >= events)
     });
-    let (mut names, values): (Vec<String>, Vec<String>) = watched_values
-        .into_iter()
-        .partition(|value| value.starts_with('w'));
+    let (mut names, values): (Vec<String>, Vec<String>) =
+        watched_values.into_iter().partition(|value| value.starts_with('w'));
     names.sort_unstable();
     expected.sort_unstable();
     assert_eq!(names, expected);
@@ -334,10 +321,7 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
         let mut server = kubernetes.serve();
         use_kubectl(&kubernetes);
         let first = kubernetes.run_and_print("get configmap counter -o jsonpath={.metadata.resourceVersion}");
-        let proxy = Process::start(
-            &mut kubernetes.kubectl("proxy"),
-            &kubernetes.dir.join("proxy.log"),
-        );
+        let proxy = Process::start(&mut kubernetes.kubectl("proxy"), &kubernetes.dir.join("proxy.log"));
         until("kubectl's proxy", LONG_TIMEOUT, || {
             proxy.output().contains("Starting to serve").then_some(())
         });
@@ -370,9 +354,6 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
                 .count(),
             2
         );
-        println!(
-            "all {} config maps are the same after a kill of everything",
-            maps.len()
-        );
+        println!("all {} config maps are the same after a kill of everything", maps.len());
     });
 }

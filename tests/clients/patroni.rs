@@ -25,8 +25,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const FAILOVER_MARGIN: Duration = Duration::from_secs(LOOP_WAIT_SECS + 5);
 /// The script for a node's PID 1. Each node has its own namespaces, so killing this shell kills all its
 /// processes, like a power cut, and frees PostgreSQL's shared memory.
-const NODE_INIT_SCRIPT: &str =
-    "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
+const NODE_INIT_SCRIPT: &str = "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
 
 /// The `bin` directory of the installed PostgreSQL, of any version.
 pub(crate) fn postgresql() -> PathBuf {
@@ -39,9 +38,9 @@ pub(crate) fn postgresql() -> PathBuf {
         .filter(|dir| dir.join("initdb").exists())
         .collect();
     versions.sort();
-    versions.pop().expect(
-        "initdb is missing: this test needs the Debian package postgresql, which `cargo xtask test` installs",
-    )
+    versions
+        .pop()
+        .expect("initdb is missing: this test needs the Debian package postgresql, which `cargo xtask test` installs")
 }
 
 /// A Patroni instance and its PostgreSQL, in their own PID namespace.
@@ -60,9 +59,7 @@ impl Node {
         let dir = server.dir().join(&name);
         fs::create_dir(&dir).unwrap();
         let owner = run(
-            clean_command("/usr/bin/chown", server.dir())
-                .arg("nobody:")
-                .arg(&dir),
+            clean_command("/usr/bin/chown", server.dir()).arg("nobody:").arg(&dir),
             SHORT_TIMEOUT,
         );
         owner.ok();
@@ -139,14 +136,7 @@ fn launch(config: &Path, dir: &Path, log: &Path) -> Process {
     Process::start(&mut command, log)
 }
 
-fn configuration(
-    name: &str,
-    rest_port: u16,
-    database_port: u16,
-    dir: &Path,
-    programs: &Path,
-    store: &str,
-) -> String {
+fn configuration(name: &str, rest_port: u16, database_port: u16, dir: &Path, programs: &Path, store: &str) -> String {
     let dir = dir.display();
     let programs = programs.display();
     format!(
@@ -214,9 +204,7 @@ pub(crate) fn start_pair(server: &Server, programs: &Path, api: &str) -> (Node, 
     wait_for_role(&mut first, "master", BOOTSTRAP_TIMEOUT);
     let mut second = Node::start(server, programs, api, 1);
     wait_for_role(&mut second, "replica", BOOTSTRAP_TIMEOUT);
-    first
-        .query(programs, "CREATE TABLE t AS SELECT 'before' AS v")
-        .unwrap();
+    first.query(programs, "CREATE TABLE t AS SELECT 'before' AS v").unwrap();
     until("the row on the replica", SHORT_TIMEOUT, || {
         (second.query(programs, "SELECT v FROM t").ok()? == "before").then_some(())
     });
@@ -249,10 +237,7 @@ fn patroni_fails_over_when_the_leader_dies() {
         expect_keys(&server, &first, &second);
 
         let lock = leader(&server).unwrap();
-        let (index, left) = (
-            lock["modifiedIndex"].as_u64().unwrap(),
-            lock["ttl"].as_u64().unwrap(),
-        );
+        let (index, left) = (lock["modifiedIndex"].as_u64().unwrap(), lock["ttl"].as_u64().unwrap());
         let killed = Instant::now();
         first.process.kill();
         until("the old leader's database to stop", SHORT_TIMEOUT, || {
@@ -343,12 +328,7 @@ pub(crate) fn expect_list(server: &Server, first: &Node, second: &Node) {
         .as_array()
         .unwrap()
         .iter()
-        .map(|member| {
-            (
-                member["Member"].as_str().unwrap(),
-                member["Role"].as_str().unwrap(),
-            )
-        })
+        .map(|member| (member["Member"].as_str().unwrap(), member["Role"].as_str().unwrap()))
         .collect();
     assert_eq!(
         roles,

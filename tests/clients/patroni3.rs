@@ -36,15 +36,10 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
         let lease = format!("lease timetolive {:x}", lock["lease"].as_u64().unwrap());
         let left = || etcdctl.json(&lease)["ttl"].as_u64().unwrap();
         let mut before = left();
-        until(
-            "a renewal of the leader's lease",
-            Duration::from_secs(TTL),
-            || (std::mem::replace(&mut before, left()) < before).then_some(()),
-        );
-        let watch = etcdctl.start(
-            "watch",
-            &format!("watch {LEADER_KEY} --rev {}", lock["mod_revision"]),
-        );
+        until("a renewal of the leader's lease", Duration::from_secs(TTL), || {
+            (std::mem::replace(&mut before, left()) < before).then_some(())
+        });
+        let watch = etcdctl.start("watch", &format!("watch {LEADER_KEY} --rev {}", lock["mod_revision"]));
         let (killed, left) = (Instant::now(), left());
         first.process.kill();
         let limit = Duration::from_secs(TTL + LOOP_WAIT_SECS) + FAILOVER_MARGIN;

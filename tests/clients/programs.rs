@@ -21,9 +21,7 @@ pub(crate) const ETCD_SOURCES: &str = "/usr/share/gocode/src/go.etcd.io/etcd";
 
 /// The path of a file in `tests/clients`.
 pub(crate) fn source_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/clients")
-        .join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients").join(name)
 }
 
 /// A cache directory under `target` that persists across test runs.
@@ -65,9 +63,8 @@ pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -
         .env("LC_ALL", "C.UTF-8")
         .env("HOME", home)
         .envs(
-            std::env::vars().filter(|(name, _)| {
-                ["GOGC", "GOMAXPROCS", "SETUPTOOLS_USE_DISTUTILS"].contains(&name.as_str())
-            }),
+            std::env::vars()
+                .filter(|(name, _)| ["GOGC", "GOMAXPROCS", "SETUPTOOLS_USE_DISTUTILS"].contains(&name.as_str())),
         )
         .current_dir(home)
         .stdin(std::process::Stdio::null());
@@ -118,11 +115,7 @@ pub(crate) fn install_once(name: &str, command: impl FnOnce(&Path) -> Command) -
 }
 
 /// Like `install_once`, with a custom timeout.
-pub(crate) fn install_once_within(
-    name: &str,
-    limit: Duration,
-    command: impl FnOnce(&Path) -> Command,
-) -> PathBuf {
+pub(crate) fn install_once_within(name: &str, limit: Duration, command: impl FnOnce(&Path) -> Command) -> PathBuf {
     let _lock = lock(name);
     let parent = cache_dir("installed");
     let complete = parent.join(name);

@@ -8,9 +8,7 @@ use std::process::Command;
 use berth_harness::{Berth, CommandOutput, Scratch, Store, is_full_run, request, run, until};
 
 use crate::debian13::DockerFixture;
-use crate::programs::{
-    LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path,
-};
+use crate::programs::{LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path};
 
 /// The Debian 13 packages in the `debian-base` image: Python and Redis.
 const BASE_PACKAGES: [&str; 6] = [
@@ -66,11 +64,7 @@ impl ComposeFixture {
         let docker_fixture = DockerFixture::with_flags(&["--store", &store.url()]);
         let archive = files.join("base.tar");
         let mut tar = Command::new("tar");
-        run(
-            tar.arg("-cf").arg(&archive).arg("-C").arg(base).arg("."),
-            LONG_TIMEOUT,
-        )
-        .ok();
+        run(tar.arg("-cf").arg(&archive).arg("-C").arg(base).arg("."), LONG_TIMEOUT).ok();
         docker_fixture
             .docker(&["import", &archive.to_string_lossy(), "debian-base"])
             .ok();

@@ -68,8 +68,7 @@ impl Server {
 
     /// Sends a request with `form` as its URL-encoded body.
     pub(crate) fn request(&self, method: &str, target: &str, form: &str) -> Response {
-        form_request(self.address(), method, target, form)
-            .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
+        form_request(self.address(), method, target, form).unwrap_or_else(|error| panic!("{method} {target}: {error}"))
     }
 
     /// The number of open watches.
@@ -81,12 +80,7 @@ impl Server {
 }
 
 /// Sends a request with a URL-encoded body to any address.
-pub(crate) fn form_request(
-    address: SocketAddr,
-    method: &str,
-    target: &str,
-    form: &str,
-) -> std::io::Result<Response> {
+pub(crate) fn form_request(address: SocketAddr, method: &str, target: &str, form: &str) -> std::io::Result<Response> {
     let headers: &[(&str, &str)] = if form.is_empty() {
         &[]
     } else {

@@ -2,9 +2,7 @@
 
 use berth_harness::is_full_run;
 
-use crate::{
-    debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate,
-};
+use crate::{debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate};
 
 #[test]
 fn clients_are_installed() {

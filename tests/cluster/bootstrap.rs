@@ -24,16 +24,11 @@ fn every_member_accepts_and_replicates_writes() {
         assert!(index > last);
         last = index;
         // Read-your-writes holds on the same member, even without a quorum read.
-        let own = cluster
-            .request(at, "GET", &format!("/v2/keys/k/{at}"), "")
-            .unwrap();
+        let own = cluster.request(at, "GET", &format!("/v2/keys/k/{at}"), "").unwrap();
         assert_eq!(own.json()["node"]["value"], at.to_string());
     }
     for at in 0..3 {
-        let all = cluster
-            .request(at, "GET", "/v2/keys/k?quorum=true", "")
-            .unwrap()
-            .json();
+        let all = cluster.request(at, "GET", "/v2/keys/k?quorum=true", "").unwrap().json();
         assert_eq!(all["node"]["nodes"].as_array().unwrap().len(), 3, "{all}");
     }
     check_members(&cluster);
@@ -59,10 +54,7 @@ fn check_members(cluster: &Cluster) {
     let leader = cluster.leader();
     for at in 0..3 {
         check_members_of(cluster, at);
-        let led = cluster
-            .request(at, "GET", "/v2/members/leader", "")
-            .unwrap()
-            .json();
+        let led = cluster.request(at, "GET", "/v2/members/leader", "").unwrap().json();
         assert_eq!(led["name"], cluster.members()[leader].name.as_str());
         let metrics = cluster.request(at, "GET", "/metrics", "").unwrap().text();
         assert_eq!(metrics.matches("berth_peer_reached{to=").count(), 2);
@@ -118,10 +110,7 @@ fn member_with_wiped_data_directory_is_rejected() {
     // The other members keep accepting writes.
     let other = cluster.leader();
     assert_eq!(
-        cluster
-            .request(other, "PUT", "/v2/keys/k", "value=1")
-            .unwrap()
-            .status,
+        cluster.request(other, "PUT", "/v2/keys/k", "value=1").unwrap().status,
         201
     );
 }
@@ -167,10 +156,7 @@ fn conflicting_flags_are_rejected_before_binding_a_port() {
     let (client, peer) = (free_port(), free_port());
     let own = format!("http://127.0.0.1:{peer}");
     for (flags, expected) in [
-        (
-            vec!["--initial-cluster", "b=http://127.0.0.1:1"],
-            "--initial-cluster",
-        ),
+        (vec!["--initial-cluster", "b=http://127.0.0.1:1"], "--initial-cluster"),
         (vec!["--initial-cluster", "a"], "--initial-cluster"),
         (
             vec![
@@ -200,11 +186,7 @@ fn conflicting_flags_are_rejected_before_binding_a_port() {
             .args(&flags);
         let finished = run(&mut command, Duration::from_secs(20));
         assert_ne!(finished.code, 0, "{flags:?}");
-        assert!(
-            finished.stderr.contains(expected),
-            "{flags:?}: {}",
-            finished.stderr
-        );
+        assert!(finished.stderr.contains(expected), "{flags:?}: {}", finished.stderr);
         assert!(!scratch.join("refused").exists());
     }
 }
@@ -229,22 +211,9 @@ fn berth_invoked_as_etcd_forms_a_cluster() {
             let mut command = std::process::Command::new(&link);
             command
                 .args(["--name", &format!("e{at}")])
-                .arg(format!(
-                    "--data-dir={}",
-                    scratch.join(&format!("e{at}")).display()
-                ))
-                .args([
-                    "--listen-client-urls",
-                    &client,
-                    "--advertise-client-urls",
-                    &client,
-                ])
-                .args([
-                    "--listen-peer-urls",
-                    &peer,
-                    "--initial-advertise-peer-urls",
-                    &peer,
-                ])
+                .arg(format!("--data-dir={}", scratch.join(&format!("e{at}")).display()))
+                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
                 .args([
                     "--initial-cluster",
                     &list,

@@ -94,13 +94,7 @@ fn valid_history() -> History {
     }
 }
 
-fn observation(
-    invoke: u64,
-    index: u64,
-    quorum: bool,
-    key: Option<&str>,
-    shown: &[(&str, u64, u64)],
-) -> Observation {
+fn observation(invoke: u64, index: u64, quorum: bool, key: Option<&str>, shown: &[(&str, u64, u64)]) -> Observation {
     let cells = shown
         .iter()
         .map(|(key, value, modified)| ((*key).to_owned(), cell(*value, *modified)));
@@ -117,9 +111,7 @@ fn observation(
 fn assert_detected(corrupt: impl FnOnce(&mut History), expected: &str) {
     let mut history = valid_history();
     corrupt(&mut history);
-    let error = history
-        .check()
-        .expect_err("the injected violation was not detected");
+    let error = history.check().expect_err("the injected violation was not detected");
     assert!(error.contains(expected), "{error}");
 }
 
@@ -210,10 +202,7 @@ fn injected_violations_are_detected() {
         },
         "was given twice",
     );
-    assert_detected(
-        |history| history.requests[1].call = Call::Set(8),
-        "acknowledged was",
-    );
+    assert_detected(|history| history.requests[1].call = Call::Set(8), "acknowledged was");
     assert_detected(
         |history| history.requests[2].outcome = Some((35, CallResult::Found(cell(1, 4)))),
         "are not linearizable",
@@ -228,10 +217,7 @@ fn injected_violations_are_detected() {
         },
         "no request explains",
     );
-    assert_detected(
-        |history| history.watch_logs[0].events[5].0 = 1_900_000,
-        "expired early",
-    );
+    assert_detected(|history| history.watch_logs[0].events[5].0 = 1_900_000, "expired early");
     assert_detected(
         |history| {
             for watch_log in &mut history.watch_logs {
@@ -304,9 +290,8 @@ fn event_gaps_and_wrong_previous_values_are_detected() {
 
 #[test]
 fn reads_of_impossible_states_are_detected() {
-    let assert_read_rejected = |more: Observation, expected: &str| {
-        assert_detected(|history| history.observations.push(more), expected)
-    };
+    let assert_read_rejected =
+        |more: Observation, expected: &str| assert_detected(|history| history.observations.push(more), expected);
     assert_read_rejected(
         observation(90, 7, false, Some("/h/0"), &[("/h/0", 3, 6)]),
         "a state that never existed",

@@ -67,10 +67,7 @@ impl ChurnFixture<'_> {
         let url = self.url(victim);
         let id = until("a listed member", CHANGE_TIMEOUT, || {
             let known = self.member_list(through[through.len() - 1])?;
-            known
-                .into_iter()
-                .find(|(known, _)| *known == url)
-                .map(|(_, id)| id)
+            known.into_iter().find(|(known, _)| *known == url).map(|(_, id)| id)
         });
         let mut candidates = through.iter().cycle();
         until("a removal", CHANGE_TIMEOUT, || {
@@ -86,8 +83,7 @@ impl ChurnFixture<'_> {
         assert_eq!(code, 1, "{log}");
         let expected = "this member was removed from the cluster permanently";
         assert!(log.contains(expected), "{log}");
-        self.recording()
-            .remove_member(self.cluster.client(victim), departure);
+        self.recording().remove_member(self.cluster.client(victim), departure);
     }
 
     /// Removes a member while it is partitioned, then restarts it with its old data.
@@ -110,12 +106,8 @@ impl ChurnFixture<'_> {
             .iter()
             .map(|at| self.hosts[*at])
             .collect();
-        let host = (0..HOSTS)
-            .find(|host| !taken.contains(host))
-            .expect("a free host");
-        let at = self
-            .cluster
-            .prepare_at(self.scratch, self.lan.member_endpoint(host));
+        let host = (0..HOSTS).find(|host| !taken.contains(host)).expect("a free host");
+        let at = self.cluster.prepare_at(self.scratch, self.lan.member_endpoint(host));
         self.hosts.push(host);
         let (url, name) = (self.url(at), self.cluster.members()[at].name.clone());
         let body = format!("{{\"peerURLs\":[\"{url}\"]}}");

@@ -111,11 +111,7 @@ fn extra_member_becomes_gateway_or_exits() {
     let mut gateway = store(&fixture.scratch, "second", address, &args);
     fixture.expect_gateway(&mut gateway, address);
     until("the members in a file", TIMEOUT, || {
-        fixture
-            .scratch
-            .join("second/proxy/cluster")
-            .exists()
-            .then_some(())
+        fixture.scratch.join("second/proxy/cluster").exists().then_some(())
     });
     assert!(gateway.stop().success());
     assert!(!fixture.scratch.join("second/member").exists());
@@ -166,13 +162,7 @@ fn extra_member_becomes_gateway_or_exits() {
 fn gateways_find_members_by_discovery_url() {
     let fixture = DiscoveryFixture::new();
     let (url, address) = (fixture.url(), free_address());
-    let mut command = berth().command(&[
-        "proxy",
-        "--discovery",
-        &url,
-        "--listen-client",
-        &address.to_string(),
-    ]);
+    let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &address.to_string()]);
     let mut gateway = Process::start(&mut command, &fixture.scratch.join("gateway.log"));
     fixture.expect_gateway(&mut gateway, address);
     let address = free_address();
@@ -214,8 +204,7 @@ fn forward_request(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::i
     let mut lines = BufReader::new(socket.try_clone()?);
     let mut first = String::new();
     lines.read_line(&mut first)?;
-    seen.send(first.trim_end().to_owned())
-        .map_err(std::io::Error::other)?;
+    seen.send(first.trim_end().to_owned()).map_err(std::io::Error::other)?;
     let parts: Vec<&str> = first.split_whitespace().collect();
     let Some((host, path)) = parts
         .get(1)
@@ -286,9 +275,7 @@ fn process_waiting_for_discovery_stops_cleanly() {
         (&mut member, "registering"),
         (&mut gateway, "discovering cluster members"),
     ] {
-        until(expected, TIMEOUT, || {
-            process.output().contains(expected).then_some(())
-        });
+        until(expected, TIMEOUT, || process.output().contains(expected).then_some(()));
         assert!(process.stop().success(), "{}", process.output());
     }
 }

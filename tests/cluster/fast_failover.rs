@@ -33,15 +33,8 @@ fn start(scratch: &Scratch) -> Cluster {
 fn write_succeeds(cluster: &Cluster, at: usize) -> bool {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let address = cluster.client(at);
-    request_within(
-        address,
-        "PUT",
-        "/v2/keys/gone",
-        &form,
-        b"value=1",
-        REQUEST_TIMEOUT,
-    )
-    .is_ok_and(|response| response.status < 300)
+    request_within(address, "PUT", "/v2/keys/gone", &form, b"value=1", REQUEST_TIMEOUT)
+        .is_ok_and(|response| response.status < 300)
 }
 
 #[test]

@@ -59,17 +59,10 @@ const FAULTS: [(InjectedFault, &[&str]); 13] = [
     ),
     (InjectedFault::WriteTwice, &["no request explains"]),
     (InjectedFault::WriteRefused, &["no request explains"]),
-    (
-        InjectedFault::AnswerOfAnother,
-        &["given twice", "acknowledged was"],
-    ),
+    (InjectedFault::AnswerOfAnother, &["given twice", "acknowledged was"]),
     (
         InjectedFault::StaleRead,
-        &[
-            "a state that never existed",
-            "is older than",
-            "are not linearizable",
-        ],
+        &["a state that never existed", "is older than", "are not linearizable"],
     ),
     (InjectedFault::KeyHidden, &["a state that never existed"]),
     (
@@ -112,10 +105,7 @@ impl Request {
     fn is_plain_write(&self) -> bool {
         let key = self.target.strip_prefix("/v2/keys/h/").unwrap_or_default();
         let shared = key.parse::<u64>().is_ok();
-        let value = self
-            .body
-            .strip_prefix("value=")
-            .and_then(|text| text.parse().ok());
+        let value = self.body.strip_prefix("value=").and_then(|text| text.parse().ok());
         // Exclude the final writes, which are retried until they succeed.
         shared && value.is_some_and(|value: u64| value < MIN_FINAL_VALUE)
     }
@@ -183,8 +173,7 @@ impl Gateway {
 
     /// Whether to inject this fault now.
     fn should_inject(&self, fault: InjectedFault) -> bool {
-        self.fault == fault
-            && self.opportunities.fetch_add(1, Ordering::Relaxed) % FAULT_PERIOD == FAULT_PERIOD - 1
+        self.fault == fault && self.opportunities.fetch_add(1, Ordering::Relaxed) % FAULT_PERIOD == FAULT_PERIOD - 1
     }
 
     /// Handles one connection. Disconnects are ignored.
@@ -232,10 +221,7 @@ impl Gateway {
             request.body = request.body.replace("ttl=2", "ttl=1");
         }
         let response = self.forward(&request)?;
-        if let Some(index) = response
-            .header("x-etcd-index")
-            .and_then(|index| index.parse().ok())
-        {
+        if let Some(index) = response.header("x-etcd-index").and_then(|index| index.parse().ok()) {
             self.last_index.store(index, Ordering::Relaxed);
         }
         let done = response.status < 300;
@@ -286,11 +272,7 @@ impl Gateway {
             let error = json!({"errorCode": 401, "message": "", "cause": "", "index": index});
             let body = error.to_string();
             let length = body.len();
-            return write!(
-                client,
-                "HTTP/1.1 400 Told\r\ncontent-length: {length}\r\n\r\n{body}"
-            )
-            .ok();
+            return write!(client, "HTTP/1.1 400 Told\r\ncontent-length: {length}\r\n\r\n{body}").ok();
         }
         let mut stream = Stream::try_open(self.member, &request.target, REQUEST_TIMEOUT).ok()?;
         let index = stream.head.header("x-etcd-index")?.to_owned();
@@ -318,16 +300,13 @@ impl Gateway {
     /// Whether to close the watch stream so that the reconnect can be given a false 401.
     fn should_close_watch(&self) -> bool {
         let started = self.last_index.load(Ordering::Relaxed) > 50;
-        self.fault == InjectedFault::ClearedForNothing
-            && started
-            && self.opportunities.load(Ordering::Relaxed) == 0
+        self.fault == InjectedFault::ClearedForNothing && started && self.opportunities.load(Ordering::Relaxed) == 0
     }
 
     /// Whether to fake a 401: first for the reopened stream, then for the client's follow-up request that
     /// reads the error.
     fn should_fake_cleared(&self, step: u64) -> bool {
-        let enabled =
-            self.fault == InjectedFault::ClearedForNothing && self.last_index.load(Ordering::Relaxed) > 50;
+        let enabled = self.fault == InjectedFault::ClearedForNothing && self.last_index.load(Ordering::Relaxed) > 50;
         let advance = |now: u64| (now == step).then_some(now + 1);
         enabled
             && self
@@ -403,9 +382,7 @@ fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<Stri
     let gateway = Gateway::start(cluster.client(0), fault);
     let history = record_history(&[gateway], 7, |_| {
         let end = Instant::now() + recorded_for;
-        until("a moment", recorded_for * 10, || {
-            (Instant::now() >= end).then_some(())
-        });
+        until("a moment", recorded_for * 10, || (Instant::now() >= end).then_some(()));
     });
     verdict(&history, &cluster.clients()).map(|counts| format!("{counts:?}"))
 }

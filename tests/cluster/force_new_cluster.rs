@@ -134,14 +134,7 @@ fn flag_is_rejected_for_empty_data_directory() {
     let scratch = Scratch::new();
     let data = scratch.join("nothing");
     let data = data.to_str().unwrap();
-    let refused = berth().run(&[
-        "store",
-        "--data-dir",
-        data,
-        "--listen-client",
-        "127.0.0.1:0",
-        FLAG,
-    ]);
+    let refused = berth().run(&["store", "--data-dir", data, "--listen-client", "127.0.0.1:0", FLAG]);
     assert_eq!(refused.code, 1, "{}", refused.stderr);
     assert!(
         refused.stderr.contains("holds no member of a cluster"),

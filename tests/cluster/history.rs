@@ -154,10 +154,7 @@ impl History {
             let mut last = 0;
             for (_, event) in &watch_log.events {
                 if event.index <= last {
-                    return Err(format!(
-                        "member {member} delivered event {} after {last}",
-                        event.index
-                    ));
+                    return Err(format!("member {member} delivered event {} after {last}", event.index));
                 }
                 last = event.index;
                 match union.get(&event.index) {
@@ -181,9 +178,7 @@ impl History {
             let last_required = watch_log.last_required_index();
             for (_, event) in &watch_log.events {
                 if !watch_log.covers(event) {
-                    return Err(format!(
-                        "member {member} sent {event:?} to a watcher of another key"
-                    ));
+                    return Err(format!("member {member} sent {event:?} to a watcher of another key"));
                 }
             }
             let required = union.values().filter(|event| watch_log.covers(event));
@@ -191,10 +186,7 @@ impl History {
                 .map(|event| &event.index)
                 .filter(|index| **index <= last_required && !seen.contains(index))
             {
-                let cleared = watch_log
-                    .gaps
-                    .iter()
-                    .any(|(from, to)| (*from..*to).contains(index));
+                let cleared = watch_log.gaps.iter().any(|(from, to)| (*from..*to).contains(index));
                 if !cleared {
                     return Err(format!("member {member} never delivered event {index}"));
                 }
@@ -316,9 +308,7 @@ impl History {
 /// The value that a call writes.
 pub(crate) fn written(call: Call) -> Option<u64> {
     match call {
-        Call::Set(value) | Call::Create(value) | Call::Update(value) | Call::Swap { value, .. } => {
-            Some(value)
-        }
+        Call::Set(value) | Call::Create(value) | Call::Update(value) | Call::Swap { value, .. } => Some(value),
         Call::Read | Call::Delete | Call::CompareDelete(_) | Call::Expire => None,
     }
 }

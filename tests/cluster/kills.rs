@@ -109,11 +109,9 @@ fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
             let leader = cluster.leader();
             cluster.pause(leader);
             let next = until("another leader", Duration::from_secs(20), || {
-                (0..3).filter(|at| *at != leader).find(|at| {
-                    cluster
-                        .stats(*at)
-                        .is_some_and(|stats| stats["state"] == "StateLeader")
-                })
+                (0..3)
+                    .filter(|at| *at != leader)
+                    .find(|at| cluster.stats(*at).is_some_and(|stats| stats["state"] == "StateLeader"))
             });
             sleep_for(Duration::from_millis(300));
             cluster.resume(leader);

@@ -84,10 +84,7 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         cluster.resume(lagging);
         cluster.wait_healthy(lagging);
         assert_eq!(waiting.join().unwrap().text(), "");
-        assert!(
-            snapshots_received(&cluster, lagging) > before,
-            "no snapshot was sent"
-        );
+        assert!(snapshots_received(&cluster, lagging) > before, "no snapshot was sent");
         let cleared = watch(missed + 1).json();
         assert_eq!(cleared["errorCode"], 401, "{cleared}");
     });
@@ -99,10 +96,7 @@ fn check_equal(cluster: &Cluster, one: usize, other: usize) {
         let response = cluster
             .request(at, "GET", "/v2/keys/?recursive=true&quorum=true", "")
             .unwrap();
-        (
-            response.header("x-etcd-index").unwrap().to_owned(),
-            response.text(),
-        )
+        (response.header("x-etcd-index").unwrap().to_owned(), response.text())
     };
     assert_eq!(all(one), all(other));
 }

@@ -141,11 +141,7 @@ fn member_joins_by_snapshot_after_log_compaction() {
     let at = cluster.join(&scratch, 0);
     cluster.wait_healthy(at);
     cluster.wait_voter(at);
-    assert!(
-        cluster.log(at).contains("snapshot received"),
-        "{}",
-        cluster.log(at)
-    );
+    assert!(cluster.log(at).contains("snapshot received"), "{}", cluster.log(at));
     let listed = cluster.request(at, "GET", "/v2/keys/k", "").unwrap().json();
     assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 500);
     // The membership received in the snapshot survives a restart.
@@ -222,8 +218,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     let listed = cluster.request_json(leader, "GET", "/v2/members", "").text();
     assert!(listed.contains(id) && !listed.contains("earner"), "{listed}");
     let page = cluster.request_json(leader, "GET", "/metrics", "").text();
-    let votes =
-        |id: &str, votes: u8| page.contains(&format!("berth_raft_member_votes{{member=\"{id}\"}} {votes}\n"));
+    let votes = |id: &str, votes: u8| page.contains(&format!("berth_raft_member_votes{{member=\"{id}\"}} {votes}\n"));
     let leading = cluster.id(leader, leader);
     assert!(votes(id, 0) && votes(&leading, 1), "{page}");
     let url = format!("http://{}", cluster.client(leader));
@@ -251,9 +246,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     assert_eq!(learners, [id]);
     let leaders = members.iter().filter(|member| member["isLeader"] == true);
     assert_eq!(
-        leaders
-            .map(|member| member["id"].as_str().unwrap())
-            .collect::<Vec<_>>(),
+        leaders.map(|member| member["id"].as_str().unwrap()).collect::<Vec<_>>(),
         [leading]
     );
     assert!(!list("simple").contains("isLearner"));

@@ -24,14 +24,7 @@ impl Ctl {
         let mut command = Command::new(&self.program);
         command
             // On a busy machine a response may exceed etcdctl's default 2 s timeout.
-            .args([
-                "--endpoints",
-                &self.url,
-                "--timeout",
-                "30s",
-                "--total-timeout",
-                "60s",
-            ])
+            .args(["--endpoints", &self.url, "--timeout", "30s", "--total-timeout", "60s"])
             .args(args)
             .env("ETCDCTL_API", "2")
             .stdin(Stdio::null());
@@ -53,10 +46,7 @@ fn berth_symlink(scratch: &Scratch, name: &str) -> PathBuf {
 fn parse_member_add(output: &str, name: &str, url: &str) -> (String, String, BTreeMap<String, String>) {
     let (first, rest) = output.split_once('\n').unwrap();
     let id = first.split_whitespace().nth(6).unwrap_or_default().to_owned();
-    let plain = output
-        .replace(&id, "ID")
-        .replace(url, "URL")
-        .replace(name, "NAME");
+    let plain = output.replace(&id, "ID").replace(url, "URL").replace(name, "NAME");
     let settings = rest.lines().filter_map(|line| {
         let (key, value) = line.split_once('=')?;
         Some((key.to_owned(), value.trim_matches('"').to_owned()))
@@ -70,12 +60,7 @@ fn start_as_etcd(scratch: &Scratch, etcd: &Path, peer: &str, settings: &BTreeMap
     let name = &settings["ETCD_NAME"];
     let mut command = Command::new(etcd);
     command
-        .args([
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ])
+        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
         .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
         .arg("--data-dir")
@@ -90,11 +75,7 @@ fn member_commands_match_debian_etcdctl_output() {
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(0));
-    let [real, ours] = [
-        PathBuf::from("/usr/bin/etcdctl"),
-        berth_symlink(&scratch, "etcdctl"),
-    ]
-    .map(|program| Ctl {
+    let [real, ours] = [PathBuf::from("/usr/bin/etcdctl"), berth_symlink(&scratch, "etcdctl")].map(|program| Ctl {
         program,
         url: url.clone(),
     });
@@ -134,10 +115,8 @@ fn member_commands_match_debian_etcdctl_output() {
         let health = real.run(&["cluster-health"]);
         (health.code == 0 && health.stdout.ends_with("cluster is healthy\n")).then_some(())
     });
-    let [
-        (first, first_peer, mut first_process),
-        (second, _, mut second_process),
-    ] = <[_; 2]>::try_from(members).unwrap();
+    let [(first, first_peer, mut first_process), (second, _, mut second_process)] =
+        <[_; 2]>::try_from(members).unwrap();
     // With both clients, update to the unchanged peer URL, then add a URL that is already in use.
     for ctl in [&real, &ours] {
         let updated = ctl.ok(&["member", "update", &first, &first_peer]);
@@ -214,10 +193,7 @@ fn peer_port_serves_member_list() {
     let list: serde_json::Value = serde_json::from_str(members.lines().last().unwrap()).unwrap();
     assert_eq!(list[0]["name"], member.name.as_str());
     assert_eq!(list[0]["peerURLs"][0], format!("http://{}", member.peer));
-    assert!(
-        list[0]["id"].is_u64() && list[0]["clientURLs"][0].is_string(),
-        "{list}"
-    );
+    assert!(list[0]["id"].is_u64() && list[0]["clientURLs"][0].is_string(), "{list}");
     assert!(get("/version").contains("\"etcdserver\":\"3."));
     assert!(get("/v2/keys").starts_with("HTTP/1.1 501 "));
 }

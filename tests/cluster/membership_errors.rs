@@ -38,13 +38,7 @@ fn invalid_member_requests_return_etcd_errors() {
         ("POST", "", &taken, 409, exists),
         ("POST", "/leader", &taken, 409, exists),
         ("PUT", &format!("/{own}"), &taken, 409, exists),
-        (
-            "PUT",
-            &format!("/{own}"),
-            "{",
-            400,
-            "unexpected end of JSON input",
-        ),
+        ("PUT", &format!("/{own}"), "{", 400, "unexpected end of JSON input"),
         ("PUT", "/beef", free, 404, "No such member: beef"),
         ("PUT", "/bad_id", "{", 404, "No such member: bad_id"),
         ("DELETE", "/beef", "", 404, "No such member: beef"),
@@ -57,15 +51,8 @@ fn invalid_member_requests_return_etcd_errors() {
         let response = cluster.request_json(follower, method, &format!("/v2/members{path}"), body);
         let text = response.text();
         let expected = serde_json::json!({ "message": message }).to_string();
-        assert_eq!(
-            (response.status, text),
-            (status, expected),
-            "{method} {path} {body}"
-        );
-        assert!(
-            response.header("x-etcd-cluster-id").is_some(),
-            "{method} {path} {body}"
-        );
+        assert_eq!((response.status, text), (status, expected), "{method} {path} {body}");
+        assert!(response.header("x-etcd-cluster-id").is_some(), "{method} {path} {body}");
     }
     for method in ["DELETE", "PUT"] {
         let response = cluster.request_json(follower, method, "/v2/members/", free);
@@ -89,8 +76,7 @@ fn removal_that_breaks_quorum_is_rejected_and_removed_id_returns_410() {
     let leader = cluster.leader();
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (dead_id, other_id) = (cluster.id(leader, dead), cluster.id(leader, other));
-    let unreachable_warnings =
-        |cluster: &Cluster| cluster.log(leader).matches("cannot reach a member").count();
+    let unreachable_warnings = |cluster: &Cluster| cluster.log(leader).matches("cannot reach a member").count();
     let before = unreachable_warnings(&cluster);
     cluster.kill(dead);
     until("the unreachable-member warning", Duration::from_secs(20), || {
@@ -118,10 +104,7 @@ fn the_only_member_is_not_removed() {
     cluster.wait_all_healthy();
     let target = format!("/v2/members/{}", cluster.id(0, 0));
     assert_eq!(cluster.request_json(0, "DELETE", &target, "").status, 500);
-    assert_eq!(
-        cluster.request(0, "PUT", "/v2/keys/k", "value=1").unwrap().status,
-        201
-    );
+    assert_eq!(cluster.request(0, "PUT", "/v2/keys/k", "value=1").unwrap().status, 201);
 }
 
 #[test]
@@ -207,12 +190,7 @@ const INVALID_REQUESTS: [(&str, &str, &str, &str); 34] = [
     ("POST", "", "application/json", r#"{"peerURLs":["http://a"]}"#),
     ("POST", "", "application/json", r#"{"peerURLs":["http://a:b"]}"#),
     ("POST", "", "application/json", r#"{"peerURLs":["http://a b:1"]}"#),
-    (
-        "POST",
-        "/x/y",
-        "application/json",
-        r#"{"peerURLs":["http://a:1/"]}"#,
-    ),
+    ("POST", "/x/y", "application/json", r#"{"peerURLs":["http://a:1/"]}"#),
     ("POST", "", "text/plain", "{}"),
     ("POST", "", "", "{}"),
     ("POST", "", "application/json; charset=utf-8", "{}"),

@@ -78,12 +78,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         let metrics = scrape(&cluster, leader);
         let failures: f64 = ["no_leader", "no_quorum"]
             .iter()
-            .map(|reason| {
-                value(
-                    &metrics,
-                    &format!("berth_health_failures_total{{reason=\"{reason}\"}}"),
-                )
-            })
+            .map(|reason| value(&metrics, &format!("berth_health_failures_total{{reason=\"{reason}\"}}")))
             .sum();
         assert!(
             failures >= 1.0 && value(&metrics, "etcd_server_health_failures ") >= 1.0,

@@ -36,12 +36,7 @@ fn restart_all(cluster: &mut Cluster, present: &[usize]) -> &'static str {
 }
 
 /// Injects one random fault into the current members, then heals it. `hosts` maps each member to its host.
-pub(crate) fn inject_random_fault(
-    cluster: &mut Cluster,
-    lan: &Lan,
-    hosts: &[u8],
-    prng: &mut Prng,
-) -> &'static str {
+pub(crate) fn inject_random_fault(cluster: &mut Cluster, lan: &Lan, hosts: &[u8], prng: &mut Prng) -> &'static str {
     let present = cluster.current_members();
     let host = |at: usize| hosts[at];
     // Target the leader half of the time.

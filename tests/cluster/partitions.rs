@@ -67,12 +67,7 @@ fn sustained_packet_loss_at_leader_loses_no_writes() {
         let leader = cluster.leader();
         let history = record_history(&cluster.clients(), 13, |_| {
             lan.add_packet_loss(host_of(leader), PACKET_LOSS_PERCENT);
-            sleep_ms(
-                env_or(
-                    "BERTH_FAULT_SECONDS",
-                    rounds(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS),
-                ) * 1_000,
-            );
+            sleep_ms(env_or("BERTH_FAULT_SECONDS", rounds(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS)) * 1_000);
             println!("led first by {leader}, then by {:?}", cluster.current_leader());
             lan.restore_link(host_of(leader));
             cluster.wait_all_healthy();

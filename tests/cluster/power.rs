@@ -113,8 +113,7 @@ fn leader_with_full_disk_steps_down_and_recovers() {
             fill(&filler);
             let other = clients[(leader + 1) % 3];
             until("a write although a disk is full", Duration::from_secs(30), || {
-                crate::workload::put(other, PROBE_KEY, "1")
-                    .filter(|_| cluster.current_leader() != Some(leader))
+                crate::workload::put(other, PROBE_KEY, "1").filter(|_| cluster.current_leader() != Some(leader))
             });
             std::fs::remove_file(filler).unwrap();
             cluster.wait_all_healthy();
@@ -195,12 +194,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
             (refused.status == 503 && refused.text().contains("the disk is full")).then_some(())
         });
     }
-    let term = || {
-        send(0, "GET", "/kept", "")
-            .header("x-raft-term")
-            .unwrap()
-            .to_owned()
-    };
+    let term = || send(0, "GET", "/kept", "").header("x-raft-term").unwrap().to_owned();
     let (started, first) = (Instant::now(), term());
     until(
         "some seconds",
@@ -223,10 +217,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
     until(
         "a write with one disk that has free space",
         Duration::from_secs(30),
-        || {
-            crate::workload::put(clients[leader], "/new", "1")
-                .filter(|_| cluster.current_leader() != Some(leader))
-        },
+        || crate::workload::put(clients[leader], "/new", "1").filter(|_| cluster.current_leader() != Some(leader)),
     );
     for at in [leader, (leader + 2) % 3] {
         std::fs::remove_file(&fillers[at]).unwrap();

@@ -55,11 +55,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let (mut process, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
-    let mut all: Vec<String> = cluster
-        .clients()
-        .iter()
-        .map(|at| format!("http://{at}"))
-        .collect();
+    let mut all: Vec<String> = cluster.clients().iter().map(|at| format!("http://{at}")).collect();
     all.sort();
     until("all members", TIMEOUT, || (endpoints(at)? == all).then_some(()));
     let created = put(at, "/k", "value=1");
@@ -68,10 +64,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     let read = request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap();
     assert_eq!(read.json()["node"]["value"], "1");
     let missing = request(at, "GET", "/v2/keys/nope", &[], b"").unwrap();
-    assert_eq!(
-        (missing.status, missing.json()["errorCode"].as_u64()),
-        (404, Some(100))
-    );
+    assert_eq!((missing.status, missing.json()["errorCode"].as_u64()), (404, Some(100)));
     // A watch's response headers arrive before its first event.
     let mut stream = Stream::open(at, "/v2/keys/w?wait=true&stream=true&recursive=true");
     assert_eq!(stream.head.status, 200);
@@ -98,10 +91,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
         let message = response.json()["message"].as_str()?.to_owned();
         match response.status {
             502 => {
-                assert!(
-                    message.starts_with("proxy: unable to get response from "),
-                    "{message}"
-                );
+                assert!(message.starts_with("proxy: unable to get response from "), "{message}");
                 assert!(message.ends_with(" endpoint(s)"), "{message}");
                 None
             }
@@ -209,9 +199,7 @@ fn read_only_allows_only_get_and_invalid_flags_are_rejected() {
     let (_process, at) = gateway(&scratch, &url, &["--read-only"]);
     assert_eq!(put(cluster.client(0), "/k", "value=1").status, 201);
     assert_eq!(
-        request(at, "GET", "/v2/keys/k?quorum=true", &[], b"")
-            .unwrap()
-            .status,
+        request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap().status,
         200
     );
     for method in ["PUT", "POST", "DELETE", "HEAD", "OPTIONS"] {
@@ -220,10 +208,7 @@ fn read_only_allows_only_get_and_invalid_flags_are_rejected() {
     }
     for (args, expected) in [
         (&["--endpoints", "ftp://127.0.0.1:1"][..], "--endpoints"),
-        (
-            &["--endpoints", "http://127.0.0.1:2379"],
-            "it is the gateway itself",
-        ),
+        (&["--endpoints", "http://127.0.0.1:2379"], "it is the gateway itself"),
         (&["--initial-cluster", "nonsense"], "--initial-cluster"),
     ] {
         let refused = berth().run(&[&["proxy"], args].concat());
@@ -288,15 +273,10 @@ fn gateway_abandons_unresponsive_member_and_closes_its_watches() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let (_gateway, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
-    until("all members", TIMEOUT, || {
-        (endpoints(at)?.len() == 3).then_some(())
-    });
-    let name =
-        |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
+    until("all members", TIMEOUT, || (endpoints(at)?.len() == 3).then_some(()));
+    let name = |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
     let mut watch = Stream::open(at, "/v2/keys/never?wait=true");
-    let used = (0..3)
-        .find(|member| name(cluster.client(*member)) == name(at))
-        .unwrap();
+    let used = (0..3).find(|member| name(cluster.client(*member)) == name(at)).unwrap();
     cluster.pause(used);
     assert_eq!(watch.chunk(), None);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];

@@ -22,10 +22,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
     let read = cluster.request(leader, "GET", "/v2/keys/k", "").unwrap();
     assert_eq!(read.json()["node"]["value"], "1");
     let started = Instant::now();
-    for (method, target, body) in [
-        ("PUT", "/v2/keys/k", "value=2"),
-        ("GET", "/v2/keys/k?quorum=true", ""),
-    ] {
+    for (method, target, body) in [("PUT", "/v2/keys/k", "value=2"), ("GET", "/v2/keys/k?quorum=true", "")] {
         let response = cluster.request(leader, method, target, body).unwrap();
         assert_eq!(
             (response.status, response.json()["errorCode"].as_u64()),
@@ -35,11 +32,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
         );
     }
     // Two requests, each timing out after 5 s plus two election timeouts.
-    assert!(
-        started.elapsed() < Duration::from_secs(16),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() < Duration::from_secs(16), "{:?}", started.elapsed());
     until("no leader", Duration::from_secs(10), || {
         let response = cluster.request(leader, "GET", "/v2/members/leader", "").ok()?;
         (response.status == 503).then_some(())
@@ -50,9 +43,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
     cluster.wait_healthy(others[0]);
     // The timed-out write may or may not have been applied; the next write must succeed.
     put(cluster.client(others[0]), "/k", "3").unwrap();
-    let read = cluster
-        .request(leader, "GET", "/v2/keys/k?quorum=true", "")
-        .unwrap();
+    let read = cluster.request(leader, "GET", "/v2/keys/k?quorum=true", "").unwrap();
     assert_eq!(read.json()["node"]["value"], "3");
     cluster.restart(others[1]);
     cluster.wait_all_healthy();
@@ -70,17 +61,11 @@ fn peer_messages_are_handled_without_waiting_for_a_tick() {
     let started = Instant::now();
     for _ in 0..200 {
         for follower in (0..3).filter(|at| *at != leader) {
-            let response = cluster
-                .request(follower, "GET", "/v2/keys/k?quorum=true", "")
-                .unwrap();
+            let response = cluster.request(follower, "GET", "/v2/keys/k?quorum=true", "").unwrap();
             assert_eq!(response.status, 200, "{}", response.text());
         }
     }
     println!("400 quorum reads through followers took {:?}", started.elapsed());
     // If one message in four waited for a tick, this would take 20 s.
-    assert!(
-        started.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }

@@ -100,12 +100,7 @@ fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
 }
 
 /// Parses a read of one key or all keys into an observation.
-fn parse_observation(
-    response: &Response,
-    invoke: u64,
-    quorum: bool,
-    key: Option<&str>,
-) -> Option<Observation> {
+fn parse_observation(response: &Response, invoke: u64, quorum: bool, key: Option<&str>) -> Option<Observation> {
     let mut shown = BTreeMap::new();
     match response.status {
         200 => collect_keys(&response.json()["node"], &mut shown),
@@ -140,9 +135,7 @@ fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
         let invoke = recording.clock.now();
         let address = clients[member % clients.len()];
         let response = request_within(address, "GET", &target, &[], b"", REQUEST_TIMEOUT).ok();
-        observations.extend(
-            response.and_then(|response| parse_observation(&response, invoke, quorum, key.as_deref())),
-        );
+        observations.extend(response.and_then(|response| parse_observation(&response, invoke, quorum, key.as_deref())));
     }
     observations
 }
@@ -167,10 +160,7 @@ fn request_of(key: &str, call: Call) -> (&'static str, String, String) {
 }
 
 fn random_call(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Call {
-    let known = known.unwrap_or(RegisterValue {
-        value: 1,
-        modified: 1,
-    });
+    let known = known.unwrap_or(RegisterValue { value: 1, modified: 1 });
     let compare = match prng.coin() {
         true => Compare::Value(known.value),
         false => Compare::Index(known.modified),
@@ -212,10 +202,7 @@ pub(crate) struct Recording {
 
 impl Recording {
     fn clients(&self) -> Vec<SocketAddr> {
-        self.clients
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn stopped(&self) -> bool {
@@ -255,11 +242,9 @@ impl Recording {
             let own = watchers.iter().rfind(|watcher| watcher.address == address);
             Arc::clone(&own.expect("a watcher of the member").next)
         };
-        until(
-            "the departure marker at the leaving member",
-            SETTLE_TIMEOUT,
-            || (next.load(Ordering::Relaxed) > index).then_some(()),
-        );
+        until("the departure marker at the leaving member", SETTLE_TIMEOUT, || {
+            (next.load(Ordering::Relaxed) > index).then_some(())
+        });
         index
     }
 
@@ -301,11 +286,7 @@ fn put_marker(address: SocketAddr, key: &str) -> Option<u64> {
 }
 
 /// Runs one client until the recording stops.
-fn run_client(
-    recording: &Recording,
-    mut prng: Prng,
-    client: u64,
-) -> (Vec<RecordedRequest>, Vec<Observation>) {
+fn run_client(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<RecordedRequest>, Vec<Observation>) {
     let clock = recording.clock;
     let (mut requests, mut observations) = (Vec::new(), Vec::new());
     let mut known: BTreeMap<String, RegisterValue> = BTreeMap::new();
@@ -325,11 +306,7 @@ fn run_client(
             },
         );
         let key = format!("/h/{}", prng.below(KEYS));
-        let call = random_call(
-            &mut prng,
-            client * 1_000_000_000 + number,
-            known.get(&key).copied(),
-        );
+        let call = random_call(&mut prng, client * 1_000_000_000 + number, known.get(&key).copied());
         let (method, target, body) = request_of(&key, call);
         let clients = recording.clients();
         let invoke = clock.now();
@@ -385,11 +362,7 @@ fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
 
 /// Records a history while `faults` runs, using several clients, a lease writer and a watcher per member. All
 /// remaining members must be running when `faults` returns.
-pub(crate) fn record_history(
-    clients: &[SocketAddr],
-    seed: u64,
-    faults: impl FnOnce(&Arc<Recording>),
-) -> History {
+pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&Arc<Recording>)) -> History {
     let recording = Arc::new(Recording {
         clock: Clock(Instant::now()),
         start_index: until("a first write", SETTLE_TIMEOUT, || {
@@ -449,8 +422,7 @@ fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
     until("all leases to expire", LEASE_EXPIRY_TIMEOUT, || {
         let target = "/v2/keys/h/l?quorum=true";
         let response = request_within(clients[0], "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
-        let none =
-            response.status == 404 || response.status == 200 && response.json()["node"]["nodes"].is_null();
+        let none = response.status == 404 || response.status == 200 && response.json()["node"]["nodes"].is_null();
         none.then_some(())
     });
     let mut last = Vec::new();
@@ -458,15 +430,7 @@ fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
         let call = Call::Set(MIN_FINAL_VALUE + last.len() as u64);
         let (method, target, body) = request_of(POLLED_KEY, call);
         let invoke = clock.now();
-        let response = request_within(
-            clients[0],
-            method,
-            &target,
-            &FORM,
-            body.as_bytes(),
-            REQUEST_TIMEOUT,
-        )
-        .ok();
+        let response = request_within(clients[0], method, &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
         let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
         last.push(RecordedRequest {
             key: POLLED_KEY.to_owned(),

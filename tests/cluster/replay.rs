@@ -49,8 +49,7 @@ impl State {
         match event.value {
             Some(value) => {
                 let modified = event.index;
-                self.cells
-                    .insert(event.key.clone(), RegisterValue { value, modified });
+                self.cells.insert(event.key.clone(), RegisterValue { value, modified });
             }
             None => drop(self.cells.remove(&event.key)),
         }
@@ -85,11 +84,7 @@ fn action(call: Call) -> &'static str {
 
 /// Checks that no watcher got "event index cleared" for events still in the server's history.
 pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
-    match watch_log
-        .gaps
-        .iter()
-        .find(|(from, to)| to - from <= EVENT_HISTORY_SIZE)
-    {
+    match watch_log.gaps.iter().find(|(from, to)| to - from <= EVENT_HISTORY_SIZE) {
         Some((from, to)) => Err(format!("cleared although the history has them: {from} to {to}")),
         None => Ok(()),
     }
@@ -98,11 +93,7 @@ pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
 impl History {
     /// Checks that each event matches a request in key and action.
     pub(crate) fn check_events_match_requests(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
-        let requested: BTreeSet<&str> = self
-            .requests
-            .iter()
-            .map(|requested| requested.key.as_str())
-            .collect();
+        let requested: BTreeSet<&str> = self.requests.iter().map(|requested| requested.key.as_str()).collect();
         let leases: BTreeMap<&str, u64> = self
             .leases
             .iter()
@@ -144,10 +135,7 @@ impl History {
         };
         for index in from..to {
             let excused = |watch_log: &WatchLog| {
-                let cleared = watch_log
-                    .gaps
-                    .iter()
-                    .any(|(from, to)| (*from..*to).contains(&index));
+                let cleared = watch_log.gaps.iter().any(|(from, to)| (*from..*to).contains(&index));
                 cleared || watch_log.last_required_index() < index
             };
             if !recursive_watches().all(excused) {
@@ -159,10 +147,7 @@ impl History {
 
     /// Replays the events, checking each event's previous value and that each read matches the state at its
     /// index. Returns the final state unless events are missing.
-    pub(crate) fn replay(
-        &self,
-        union: &BTreeMap<u64, Event>,
-    ) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
+    pub(crate) fn replay(&self, union: &BTreeMap<u64, Event>) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
         let mut observations: Vec<&Observation> = self.observations.iter().collect();
         observations.sort_by_key(|observation| observation.index);
         let mut observations = observations.into_iter().peekable();
@@ -224,9 +209,7 @@ fn check_observation(state: &State, observation: &Observation) -> CheckResult {
         Some(key) => format!("{:?}", state.cells.get(key)),
         None => format!("{:?}", state.cells),
     };
-    Err(format!(
-        "{observation:?} shows a state that never existed: {expected}"
-    ))
+    Err(format!("{observation:?} shows a state that never existed: {expected}"))
 }
 
 /// Collects the leaf keys of a listing, except the recording's begin and end markers.

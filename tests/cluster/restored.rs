@@ -40,9 +40,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     assert_rejects_requests(&cluster);
     until("an unhealthy member", TIMEOUT, || {
         let response = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;
-        let metrics = request(cluster.client(2), "GET", "/metrics", &[], b"")
-            .ok()?
-            .text();
+        let metrics = request(cluster.client(2), "GET", "/metrics", &[], b"").ok()?.text();
         let reported = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
         (response.status == 503 && reported).then_some(())
     });
@@ -61,10 +59,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     assert_eq!(berth().run(&["--endpoints", &both, "get", "/k"]).ok(), "new");
     let health = on_first(&["cluster-health"]);
     assert_ne!(health.code, 0);
-    assert!(
-        health.stdout.contains("answers for another cluster"),
-        "{health:?}"
-    );
+    assert!(health.stdout.contains("answers for another cluster"), "{health:?}");
     assert!(health.stdout.ends_with("cluster is degraded\n"), "{health:?}");
 
     assert_gateway_skips_restored_member(&cluster, &scratch);
@@ -81,9 +76,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
 /// Checks that a gateway skips the restored member, whichever member it tries first.
 fn assert_gateway_skips_restored_member(cluster: &Cluster, scratch: &Scratch) {
     let at = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let endpoints = [0, 1]
-        .map(|at| format!("http://{}", cluster.client(at)))
-        .join(",");
+    let endpoints = [0, 1].map(|at| format!("http://{}", cluster.client(at))).join(",");
     let mut gateway = berth().command(&["proxy", "--endpoints", &endpoints, "--refresh-interval", "100"]);
     gateway.args(["--failure-wait", "1", "--listen-client", &at.to_string()]);
     let _gateway = Process::start(&mut gateway, &scratch.join("gateway.log"));
@@ -125,20 +118,12 @@ fn assert_rejects_requests(cluster: &Cluster) {
 /// Runs the exact recovery commands that the restored member logs.
 fn run_recovery_commands(cluster: &mut Cluster) {
     let log = cluster.log(2);
-    let commands = log
-        .lines()
-        .rfind(|line| line.contains("no client is served"))
-        .unwrap();
-    let commands = commands
-        .split(['"', '\\'])
-        .filter(|part| part.starts_with("berth "));
+    let commands = log.lines().rfind(|line| line.contains("no client is served")).unwrap();
+    let commands = commands.split(['"', '\\']).filter(|part| part.starts_with("berth "));
     let commands: Vec<Vec<&str>> = commands.map(|line| line.split(' ').skip(1).collect()).collect();
     assert_eq!(commands.len(), 2, "{log}");
     cluster.stop(2);
-    let printed: Vec<String> = commands
-        .iter()
-        .map(|args| berth().run(args).ok().to_owned())
-        .collect();
+    let printed: Vec<String> = commands.iter().map(|args| berth().run(args).ok().to_owned()).collect();
     std::fs::remove_dir_all(&cluster.members()[2].data).unwrap();
     let mut args = printed[1].split_whitespace();
     args.find(|arg| *arg == "--initial-cluster").unwrap();

@@ -8,9 +8,7 @@ use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
 use crate::berth;
 use crate::nemesis::env_or;
 use crate::recorder::{Recording, check, record_history};
-use crate::snapshot_large::{
-    INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, fill, leader_and_term, poll_leadership, put,
-};
+use crate::snapshot_large::{INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, fill, leader_and_term, poll_leadership, put};
 
 /// Bandwidth to the receiver: 8 MB/s.
 const LINK_KBIT_PER_SEC: u32 = 64_000;
@@ -58,10 +56,7 @@ fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
 fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
     let id = cluster.id(leader, lagging);
     let host = u8::try_from(lagging).unwrap();
-    let (before, slow) = (
-        bytes_sent(cluster, leader, &id),
-        slow_round_trips(cluster, leader, &id),
-    );
+    let (before, slow) = (bytes_sent(cluster, leader, &id), slow_round_trips(cluster, leader, &id));
     lan.heal();
     until("a snapshot transfer in progress", INSTALL_TIMEOUT, || {
         (bytes_sent(cluster, leader, &id) > before + BYTES_BEFORE_CUT).then_some(())

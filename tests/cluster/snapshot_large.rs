@@ -30,9 +30,7 @@ pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Res
 /// Number of snapshots that a member has saved.
 pub(crate) fn snapshots_saved(cluster: &Cluster, at: usize) -> usize {
     let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
-    let count = page
-        .lines()
-        .find_map(|line| line.strip_prefix("berth_images_total "));
+    let count = page.lines().find_map(|line| line.strip_prefix("berth_images_total "));
     count.unwrap().parse().unwrap()
 }
 
@@ -57,10 +55,7 @@ pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
                 let mut connection = Connection::open(cluster.client(at));
                 // Avoid `until`, which would sleep twice as long as the writes take.
                 while snapshots_saved(cluster, at) < expected {
-                    assert!(
-                        started.elapsed() < INSTALL_TIMEOUT,
-                        "too few snapshots were saved"
-                    );
+                    assert!(started.elapsed() < INSTALL_TIMEOUT, "too few snapshots were saved");
                     for _ in 0..100 {
                         let response = connection.request("PUT", "/v2/keys/large/0?prevIndex=1&value=x");
                         assert!(response.status < 500, "{}", response.text());
@@ -143,9 +138,7 @@ fn large_snapshot_installs_under_load_without_election() {
             });
             timestamps.push(Instant::now());
             until("a member that has caught up", INSTALL_TIMEOUT, || {
-                let response = cluster
-                    .request(lagging, "GET", "/v2/keys/w?quorum=true", "")
-                    .ok()?;
+                let response = cluster.request(lagging, "GET", "/v2/keys/w?quorum=true", "").ok()?;
                 (response.status == 200).then_some(())
             });
             timestamps.push(Instant::now());
@@ -167,10 +160,7 @@ fn large_snapshot_installs_under_load_without_election() {
     assert_eq!(others, [], "the leader or the term changed from {expected:?}");
     assert!(polls > 2, "too few leader polls");
     report.check(&cluster);
-    let listed = cluster
-        .request(lagging, "GET", "/v2/keys/large", "")
-        .unwrap()
-        .json();
+    let listed = cluster.request(lagging, "GET", "/v2/keys/large", "").unwrap().json();
     let nodes = listed["node"]["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), bytes.div_ceil(VALUE_BYTES));
     assert!(

@@ -70,14 +70,7 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
     assert_eq!(put.status, 201, "{}", put.text());
     // Clients discover the members through the same domain.
     let server = dns.address().to_string();
-    let args = [
-        "--discovery-srv",
-        "example.test",
-        "--dns-server",
-        &server,
-        "get",
-        "/k",
-    ];
+    let args = ["--discovery-srv", "example.test", "--dns-server", &server, "get", "/k"];
     assert_eq!(berth().run(&args).ok(), "1");
     let args = [
         "--discovery-srv",
@@ -162,11 +155,7 @@ fn gateways_discover_members_by_client_or_server_srv_records() {
     for (service, port, more) in [
         ("_etcd-client._tcp", client, &[][..]),
         ("_etcd-server._tcp", peer, &[]),
-        (
-            "_etcd-client-blue._tcp",
-            client,
-            &["--discovery-srv-name", "blue"],
-        ),
+        ("_etcd-client-blue._tcp", client, &["--discovery-srv-name", "blue"]),
         ("_etcd-server-blue._tcp", peer, &["--discovery-srv-name", "blue"]),
     ] {
         let dns = Dns::start(zone(service, &[port]));

@@ -73,13 +73,8 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
     cluster.wait_all_healthy();
     let at = cluster.members()[0].peer;
     let (id, to) = until("the member's name", TIMEOUT, || {
-        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"")
-            .ok()?
-            .json();
-        let named = listed["members"]
-            .as_array()?
-            .iter()
-            .all(|member| member["name"] != "");
+        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"").ok()?.json();
+        let named = listed["members"].as_array()?.iter().all(|member| member["name"] != "");
         named.then(|| cluster_info(at, "m0"))
     });
     for peer_id in 1..=UNKNOWN_PEERS {
@@ -96,11 +91,8 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
     let added = cluster.join(&scratch, 0);
     cluster.wait_voter(added);
     until("the new member's name", TIMEOUT, || {
-        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"")
-            .ok()?
-            .json();
-        let named =
-            |member: &serde_json::Value| member["name"] == "m3" && member["clientURLs"][0].is_string();
+        let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"").ok()?.json();
+        let named = |member: &serde_json::Value| member["name"] == "m3" && member["clientURLs"][0].is_string();
         listed["members"].as_array()?.iter().any(named).then_some(())
     });
     until("the new member in the file", TIMEOUT, || {
@@ -129,13 +121,7 @@ fn idle_or_oversized_connections_do_not_block_members() {
     // Idle connections from another IP address do not use up the members' connection slots.
     let silent: Vec<_> = (0..200)
         .map(|_| {
-            let caller = socket::socket(
-                AddressFamily::Inet,
-                SockType::Stream,
-                SockFlag::SOCK_CLOEXEC,
-                None,
-            )
-            .unwrap();
+            let caller = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
             let from = SockaddrIn::new(127, 0, 0, 9, 0);
             let SocketAddr::V4(to) = at else { panic!("{at}") };
             bind(caller.as_raw_fd(), &from).unwrap();

@@ -30,9 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The Castagnoli checksum, bit by bit.
 fn crc32c(bytes: impl Iterator<Item = u8>) -> u32 {
     let step = |crc: u32| (crc >> 1) ^ if crc & 1 == 1 { 0x82f6_3b78 } else { 0 };
-    !bytes.fold(!0, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(byte), |crc, _| step(crc))
-    })
+    !bytes.fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(byte), |crc, _| step(crc)))
 }
 
 fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
@@ -251,11 +249,7 @@ fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
             (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
         });
         until("the reason", TIMEOUT, || {
-            let logged = (0..2).any(|at| {
-                cluster
-                    .log(at)
-                    .contains("no version of the protocol is spoken by both")
-            });
+            let logged = (0..2).any(|at| cluster.log(at).contains("no version of the protocol is spoken by both"));
             logged.then_some(())
         });
         until("a write of the others", TIMEOUT, || {

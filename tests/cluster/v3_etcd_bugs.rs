@@ -4,9 +4,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use berth_harness::{
-    Cluster, Lan, Scratch, V3, V3Stream, base64, decode_int64, decode_text, need_root, rounds, until,
-};
+use berth_harness::{Cluster, Lan, Scratch, V3, V3Stream, base64, decode_int64, decode_text, need_root, rounds, until};
 use serde_json::{Value, json};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
@@ -71,14 +69,9 @@ fn assert_members_agree(cluster: &Cluster, token: &str) {
         };
         let all: Vec<Value> = cluster.clients().into_iter().map(hash).collect::<Option<_>>()?;
         let position = |one: &Value| (revision(one), one["compact_revision"].clone());
-        all.iter()
-            .all(|one| position(one) == position(&all[0]))
-            .then_some(all)
+        all.iter().all(|one| position(one) == position(&all[0])).then_some(all)
     });
-    assert!(
-        hashes.iter().all(|one| one["hash"] == hashes[0]["hash"]),
-        "{hashes:?}"
-    );
+    assert!(hashes.iter().all(|one| one["hash"] == hashes[0]["hash"]), "{hashes:?}");
 }
 
 /// Puts, deletes, compacts and defragments until the member dies. Returns the last acknowledged revision.
@@ -111,15 +104,9 @@ fn kill_causes_no_lost_revision_or_divergence() {
             let acknowledged = std::thread::scope(|scope| {
                 let writers = ["a", "b", "c", "d"].map(|key| scope.spawn(move || run_workload(client, key)));
                 let goal = first + 40 + 7 * round;
-                until("some load", TIMEOUT, || {
-                    (put(client, "last", "v") > goal).then_some(())
-                });
+                until("some load", TIMEOUT, || (put(client, "last", "v") > goal).then_some(()));
                 cluster.kill(at);
-                writers
-                    .map(|writer| writer.join().unwrap())
-                    .into_iter()
-                    .max()
-                    .unwrap()
+                writers.map(|writer| writer.join().unwrap()).into_iter().max().unwrap()
             });
             cluster.restart(at);
             let read = until("a read", TIMEOUT, || {
@@ -162,16 +149,11 @@ fn all_members_reject_the_same_requests() {
     cluster.stop((leader + 1) % 3);
     cluster.restart((leader + 1) % 3);
     let last = put(&app, "k", "after");
-    assert_eq!(
-        app.put("other", "v").unwrap_err(),
-        "etcdserver: permission denied"
-    );
+    assert_eq!(app.put("other", "v").unwrap_err(), "etcdserver: permission denied");
     root.ok("kv/compaction", &json!({"revision": last}));
     let write = json!({"request_put": {"key": base64("k"), "value": base64("lost")}});
     let old_read = json!({"request_range": {"key": base64("k"), "revision": last - 1}});
-    let error = app
-        .call("kv/txn", &json!({"success": [write, old_read]}))
-        .unwrap_err();
+    let error = app.call("kv/txn", &json!({"success": [write, old_read]})).unwrap_err();
     assert!(error.ends_with("has been compacted"), "{error}");
     assert_eq!(put(&root, "end", "v"), last + 1);
     assert_members_agree(&cluster, &root.token);
@@ -197,10 +179,7 @@ fn watches_deliver_each_event_once_and_before_progress() {
     let write = json!({"request_put": {"key": base64("k"), "value": base64(&value)}});
     let read = json!({"request_range": {"key": base64("k")}});
     let txn = json!({"success": [read, write, read]});
-    let last = (0..50)
-        .map(|_| revision(&client.ok("kv/txn", &txn)))
-        .max()
-        .unwrap();
+    let last = (0..50).map(|_| revision(&client.ok("kv/txn", &txn))).max().unwrap();
     let (mut next, mut has_progress) = ([first; WATCHES], false);
     while !has_progress || next != [last + 1; WATCHES] {
         let response = starved.next().unwrap();

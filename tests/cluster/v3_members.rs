@@ -60,18 +60,13 @@ fn learner_stays_learner_until_promoted() {
     client.put("k", "1").unwrap();
     let new = cluster.prepare(&scratch);
     let url = format!("http://{}", cluster.members()[new].peer);
-    let added = client.ok(
-        "cluster/member/add",
-        &json!({"peerURLs": [url], "isLearner": true}),
-    );
+    let added = client.ok("cluster/member/add", &json!({"peerURLs": [url], "isLearner": true}));
     let id = json!({"ID": added["member"]["ID"]});
     let error = client.call("cluster/member/promote", &id).unwrap_err();
     assert!(error.contains("in sync with leader"), "{error}");
     cluster.start_joining(new, &cluster.initial_cluster(0, new), &[]);
     let learner = V3::new(cluster.client(new));
-    until("the key on the learner", TIMEOUT, || {
-        learner.get("k").ok().flatten()
-    });
+    until("the key on the learner", TIMEOUT, || learner.get("k").ok().flatten());
     crate::nemesis::sleep_ms(500);
     let learners = |list: Value| {
         list["members"]
@@ -113,10 +108,7 @@ fn gateway_forwards_grpc_to_a_live_member() {
                 .args(["--endpoints", &listen, "put", "k", &at.to_string()]);
             (run(&mut etcdctl, TIMEOUT).stdout.trim() == "OK").then_some(())
         });
-        assert_eq!(
-            V3::new(listen.parse().unwrap()).get("k"),
-            Ok(Some(at.to_string()))
-        );
+        assert_eq!(V3::new(listen.parse().unwrap()).get("k"), Ok(Some(at.to_string())));
         cluster.kill(at);
     }
 }

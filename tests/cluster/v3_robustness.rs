@@ -7,9 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_checker::v3::{
-    Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, TWIN,
-};
+use berth_checker::v3::{Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, TWIN};
 use berth_harness::{Cluster, Lan, Scratch, V3, base64, decode_int64, decode_text, need_root, rounds, until};
 use serde_json::{Value, json};
 
@@ -88,10 +86,9 @@ impl Recording {
             match call {
                 Call::Get => CallOutcome::Found(revision, cell(&response["kvs"][0])),
                 Call::Swap(..) if response["succeeded"] == true => CallOutcome::Swapped(revision),
-                Call::Swap(..) => CallOutcome::Found(
-                    revision,
-                    cell(&response["responses"][0]["response_range"]["kvs"][0]),
-                ),
+                Call::Swap(..) => {
+                    CallOutcome::Found(revision, cell(&response["responses"][0]["response_range"]["kvs"][0]))
+                }
             }
         });
         let back = self.now();
@@ -127,11 +124,7 @@ impl Recording {
     fn lease(&self, mut prng: Prng) {
         let ttl = u64::try_from(TTL.as_micros()).unwrap();
         while self.clients_running.load(Ordering::Relaxed) {
-            let (lease, client, sent) = (
-                self.next_id(),
-                self.client(pick(&mut prng, &self.members)),
-                self.now(),
-            );
+            let (lease, client, sent) = (self.next_id(), self.client(pick(&mut prng, &self.members)), self.now());
             if client
                 .call("lease/grant", &json!({"ID": lease, "TTL": TTL.as_secs()}))
                 .is_err()
@@ -180,17 +173,13 @@ impl Recording {
                     next.fetch_max(decode_int64(&response["compact_revision"]), Ordering::Relaxed);
                     break;
                 }
-                let events = response["events"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .map(|event| Event {
-                        revision: decode_int64(&event["kv"]["mod_revision"]),
-                        key: number(&event["kv"]["key"]),
-                        value: (event["type"] != "DELETE").then(|| number(&event["kv"]["value"])),
-                        is_create: event["kv"]["create_revision"] == event["kv"]["mod_revision"],
-                        previous: cell(&event["prev_kv"]),
-                    });
+                let events = response["events"].as_array().into_iter().flatten().map(|event| Event {
+                    revision: decode_int64(&event["kv"]["mod_revision"]),
+                    key: number(&event["kv"]["key"]),
+                    value: (event["type"] != "DELETE").then(|| number(&event["kv"]["value"])),
+                    is_create: event["kv"]["create_revision"] == event["kv"]["mod_revision"],
+                    previous: cell(&event["prev_kv"]),
+                });
                 self.record().watch_responses.push(RecordedWatchResponse {
                     at: self.now(),
                     from,
@@ -206,10 +195,7 @@ impl Recording {
     /// Waits until all leases have expired and all watchers have caught up.
     fn settle(&self) {
         let revision = until("all leases to expire", TIMEOUT, || {
-            let response = self
-                .client(self.members[0])
-                .call("lease/leases", &json!({}))
-                .ok()?;
+            let response = self.client(self.members[0]).call("lease/leases", &json!({})).ok()?;
             response["leases"]
                 .is_null()
                 .then(|| decode_int64(&response["header"]["revision"]))
@@ -261,16 +247,12 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
             let mut client_threads = vec![scope.spawn(move || recording.lease(Prng::new(seed, "leases")))];
             for at in 0..3 {
                 scope.spawn(move || recording.watch(at));
-                client_threads
-                    .push(scope.spawn(move || recording.contend(Prng::new(seed, &format!("client {at}")))));
+                client_threads.push(scope.spawn(move || recording.contend(Prng::new(seed, &format!("client {at}")))));
             }
             let (mut prng, started) = (Prng::new(seed, "nemesis"), Instant::now());
             while started.elapsed().as_secs() < time {
                 sleep_ms(prng.below(MAX_FAULT_INTERVAL_MS));
-                println!(
-                    "{}",
-                    inject_random_fault(&mut cluster, &lan, &[0, 1, 2], &mut prng)
-                );
+                println!("{}", inject_random_fault(&mut cluster, &lan, &[0, 1, 2], &mut prng));
             }
             cluster.wait_all_healthy();
             recording.clients_running.store(false, Ordering::Relaxed);

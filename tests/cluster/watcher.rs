@@ -8,9 +8,7 @@ use berth_harness::{Stream, request_within};
 use serde_json::Value;
 
 use crate::history::{Event, WatchLog};
-use crate::recorder::{
-    END_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, cell,
-};
+use crate::recorder::{END_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, cell};
 
 fn parse_event(json: &Value) -> Event {
     let node = &json["node"];
@@ -24,12 +22,7 @@ fn parse_event(json: &Value) -> Event {
 }
 
 /// Long-polls one key on one member until the final value arrives or the member leaves.
-pub(crate) fn poll(
-    address: SocketAddr,
-    recording: &Recording,
-    first: u64,
-    left: &Mutex<Option<u64>>,
-) -> WatchLog {
+pub(crate) fn poll(address: SocketAddr, recording: &Recording, first: u64, left: &Mutex<Option<u64>>) -> WatchLog {
     let mut watch_log = WatchLog {
         only_key: Some(POLLED_KEY.to_owned()),
         ..WatchLog::default()

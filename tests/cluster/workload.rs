@@ -37,23 +37,13 @@ fn send(address: SocketAddr, method: &str, target: &str, body: &str) -> Option<R
 }
 
 pub(crate) fn put(address: SocketAddr, target: &str, value: &str) -> Option<u64> {
-    let response = send(
-        address,
-        "PUT",
-        &format!("/v2/keys{target}"),
-        &format!("value={value}"),
-    )?;
+    let response = send(address, "PUT", &format!("/v2/keys{target}"), &format!("value={value}"))?;
     let done = response.status == 200 || response.status == 201;
     done.then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
 
 /// Writes new keys and a counter until `stop` is set.
-fn run_writer(
-    clients: &[SocketAddr],
-    writer: usize,
-    stop: &AtomicBool,
-    count: &AtomicUsize,
-) -> Vec<AcknowledgedWrite> {
+fn run_writer(clients: &[SocketAddr], writer: usize, stop: &AtomicBool, count: &AtomicUsize) -> Vec<AcknowledgedWrite> {
     let mut acknowledged = Vec::new();
     let mut member = writer;
     let mut number = 0_u64;
@@ -92,10 +82,7 @@ fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
         let node = &response.json()["node"];
         let value: u64 = node["value"].as_str().unwrap().parse().unwrap();
         let found = (node["modifiedIndex"].as_u64().unwrap(), value);
-        assert!(
-            found >= newest,
-            "a quorum read went back from {newest:?} to {found:?}"
-        );
+        assert!(found >= newest, "a quorum read went back from {newest:?} to {found:?}");
         newest = found;
         reads += 1;
     }
@@ -153,11 +140,7 @@ impl Report {
             });
             let mut found = BTreeMap::new();
             collect(&stored["node"], &mut found);
-            for write in self
-                .acknowledged
-                .iter()
-                .filter(|write| write.key.starts_with("/w/"))
-            {
+            for write in self.acknowledged.iter().filter(|write| write.key.starts_with("/w/")) {
                 let index = found.get(&write.key).copied();
                 assert_eq!(index, Some(write.index), "member {at} lost {}", write.key);
             }

@@ -63,11 +63,7 @@ impl Hosts {
             cluster.wait_all_healthy();
             cluster
         });
-        let (stores, ttl, dns) = (
-            urls(&cluster),
-            ttl().to_string(),
-            format!("0.0.0.0:{ENGINE_DNS_PORT}"),
-        );
+        let (stores, ttl, dns) = (urls(&cluster), ttl().to_string(), format!("0.0.0.0:{ENGINE_DNS_PORT}"));
         let flags = ["--store", &stores, "--ttl", &ttl, "--listen-dns", &dns];
         let mut hosts = Hosts {
             hosts: Vec::new(),
@@ -162,11 +158,7 @@ impl Hosts {
     /// The address of a running container.
     pub(crate) fn address(&self, host: u8, id: &str) -> IpAddr {
         let found = self.request(host, "GET", &format!("/containers/{id}/json"), "");
-        found["NetworkSettings"]["IPAddress"]
-            .as_str()
-            .unwrap()
-            .parse()
-            .unwrap()
+        found["NetworkSettings"]["IPAddress"].as_str().unwrap().parse().unwrap()
     }
 
     /// Stops or kills an engine; its containers keep running.

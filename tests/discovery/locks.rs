@@ -60,10 +60,7 @@ impl Contenders {
             "these lock holders overlapped with another:\n{overlaps}"
         );
         let acquisitions: Vec<u64> = read("turns").lines().map(|line| line.parse().unwrap()).collect();
-        assert!(
-            acquisitions.is_sorted_by(|one, next| one < next),
-            "{acquisitions:?}"
-        );
+        assert!(acquisitions.is_sorted_by(|one, next| one < next), "{acquisitions:?}");
         acquisitions.len()
     }
 }

@@ -112,10 +112,7 @@ impl Prober {
             fastrand::seed(berth_harness::seed(1));
             let mut results = ProbeResults::default();
             while stop_receiver.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let targets = shared_targets
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .clone();
+                let targets = shared_targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 probe_once(&targets, &owners, &mut results);
             }
             results

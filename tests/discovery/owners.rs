@@ -42,9 +42,7 @@ pub(crate) fn foreign_addresses(
     after: &BTreeMap<IpAddr, Owner>,
 ) -> Vec<(IpAddr, Owner)> {
     let owner = |address: &IpAddr| {
-        let owner = before
-            .get(address)
-            .filter(|owner| after.get(address) == Some(*owner))?;
+        let owner = before.get(address).filter(|owner| after.get(address) == Some(*owner))?;
         (!owner.names.contains(name)).then(|| (*address, owner.clone()))
     };
     response.iter().filter_map(owner).collect()

@@ -287,10 +287,7 @@ impl Scenario {
                 continue;
             };
             for name in [&container.name, &container.service] {
-                expected_addresses
-                    .entry(name.clone())
-                    .or_default()
-                    .insert(address);
+                expected_addresses.entry(name.clone()).or_default().insert(address);
             }
         }
         expected_addresses
@@ -314,19 +311,16 @@ impl Scenario {
                 for member in &http {
                     let found = lookup_http(*member);
                     if found.as_ref() != Some(&expected_addresses) {
-                        return difference
-                            .record(format!("{member} lists {found:?} for {expected_addresses:?}"));
+                        return difference.record(format!("{member} lists {found:?} for {expected_addresses:?}"));
                     }
                 }
                 for (server, name) in dns
                     .iter()
                     .flat_map(|server| names.iter().map(move |name| (server, name)))
                 {
-                    let (found, expected) =
-                        (lookup_dns(*server, name), expected_addresses.get(name).cloned());
+                    let (found, expected) = (lookup_dns(*server, name), expected_addresses.get(name).cloned());
                     if found.as_ref() != Some(&expected.clone().unwrap_or_default()) {
-                        return difference
-                            .record(format!("{server} has {name} at {found:?}, not {expected:?}"));
+                        return difference.record(format!("{server} has {name} at {found:?}, not {expected:?}"));
                     }
                 }
                 Some(())

@@ -32,16 +32,7 @@ fn files_are_copied_both_ways() {
         symlink("file", here.join("tree/link")).unwrap();
         let path = |name: &str| here.join(name).to_string_lossy().into_owned();
         for (name, runs) in [("still", false), ("runs", true)] {
-            docker.ok(&[
-                "create",
-                "--name",
-                name,
-                "-v",
-                "data:/data",
-                "app",
-                "sleep",
-                "1000",
-            ]);
+            docker.ok(&["create", "--name", name, "-v", "data:/data", "app", "sleep", "1000"]);
             if runs {
                 docker.ok(&["start", name]);
             }
@@ -62,16 +53,8 @@ fn files_are_copied_both_ways() {
             // A symlink in the image is resolved inside the container.
             out("/www/.", &format!("www-{name}"));
             assert!(here.join(format!("www-{name}/index.html")).exists());
-            assert_fails(
-                bench,
-                &["cp", &format!("{name}:/nothing"), &path("x")],
-                "/nothing",
-            );
-            assert_fails(
-                bench,
-                &["cp", &path("tree/file"), &format!("{name}:/nowhere/x/")],
-                "",
-            );
+            assert_fails(bench, &["cp", &format!("{name}:/nothing"), &path("x")], "/nothing");
+            assert_fails(bench, &["cp", &path("tree/file"), &format!("{name}:/nowhere/x/")], "");
         }
         let seen = docker.ok(&["exec", "runs", "cat", "/tmp/tree/sub/deep", "/data/file"]);
         assert_eq!(seen, "twoone");
@@ -137,10 +120,7 @@ fn changes_are_listed_and_everything_is_exported() {
             "D /www/index.html",
             "A /www/new",
         ] {
-            assert!(
-                diff.lines().any(|found| found == line),
-                "{line} is missing in\n{diff}"
-            );
+            assert!(diff.lines().any(|found| found == line), "{line} is missing in\n{diff}");
         }
         let archive = bench.scratch.join("export.tar");
         docker.ok(&["export", "-o", &archive.to_string_lossy(), "diffs"]);
@@ -226,10 +206,7 @@ fn malicious_archives_and_symlinks_cannot_escape_container() {
         "until test -L /up; do true; done 2>/dev/null || true",
     ]);
     for (name, entries) in [
-        (
-            "climbs",
-            vec![(FILE, "../../../../../../../../tmp/berth-escaped", "x")],
-        ),
+        ("climbs", vec![(FILE, "../../../../../../../../tmp/berth-escaped", "x")]),
         (
             "by a link of its own",
             vec![(SYMLINK, "l", target.as_str()), (FILE, "l/escaped", "x")],

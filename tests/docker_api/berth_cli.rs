@@ -64,9 +64,7 @@ fn interactive_tty_sessions_work() {
     again.expect_output("read escape sequence");
     assert_eq!(again.exit_code(), 1);
 
-    let mut other = spawn_in_pty(&[
-        "exec", "-it", "-e", "A=1", "-w", "/www", "-u", "app", "shell", "sh",
-    ]);
+    let mut other = spawn_in_pty(&["exec", "-it", "-e", "A=1", "-w", "/www", "-u", "app", "shell", "sh"]);
     other.send_keys("echo $A $(pwd) $(id -un) $((60+6))\r");
     other.expect_output("1 /www app 66\r");
     other.send_keys("exit 9\r");
@@ -124,16 +122,7 @@ fn commands_run_in_containers_without_a_terminal() {
     piped.arg("-c").arg(format!("printf 'one\\ntwo\\n' | {line:?}"));
     assert_eq!(run(&mut piped, TIMEOUT).ok(), "one\ntwo\nafter");
 
-    run_berth(&[
-        "create",
-        "--name",
-        "made",
-        "app",
-        "sh",
-        "-c",
-        "echo started; exit 6",
-    ])
-    .ok();
+    run_berth(&["create", "--name", "made", "app", "sh", "-c", "echo started; exit 6"]).ok();
     let started = run_berth(&["start", "-a", "made"]);
     assert_eq!((started.code, started.stdout.as_str()), (6, "started\n"));
     assert_eq!(run_berth(&["attach", "made"]).code, 1);
@@ -189,10 +178,7 @@ fn output_matches_docker_cli() {
         (docker.ok(&["logs", "web"]).lines().count() == 3).then_some(())
     });
     until("the files", TIMEOUT, || {
-        docker
-            .ok(&["diff", "web"])
-            .contains("/www/index.html")
-            .then_some(())
+        docker.ok(&["diff", "web"]).contains("/www/index.html").then_some(())
     });
     for line in SAME_OUTPUT_COMMANDS {
         assert_same_output(&bench, &line.split(' ').collect::<Vec<_>>());
@@ -209,10 +195,7 @@ fn output_matches_docker_cli() {
     }
     for (args, expected_error) in [
         (&["port", "web", "99"][..], "no public port"),
-        (
-            &["logs", "--since", "yesterday", "web"],
-            "it must be Unix seconds",
-        ),
+        (&["logs", "--since", "yesterday", "web"], "it must be Unix seconds"),
         (&["volume", "inspect", "none"], "no such volume"),
         (&["diff", "nobody"], "No such container"),
     ] {
@@ -242,11 +225,7 @@ fn check_inspect_and_events(bench: &TestBench) {
         "--filter",
         "event=start",
     ];
-    let args = [
-        &["events", "--format", "{{.Type}} {{.Action}} {{.ID}}"][..],
-        &since,
-    ]
-    .concat();
+    let args = [&["events", "--format", "{{.Type}} {{.Action}} {{.ID}}"][..], &since].concat();
     // Both clients round `0s` down to a whole second, so an event appears only after its second has passed.
     let docker_output = until("the start event", TIMEOUT, || {
         Some(bench.docker.ok(&args)).filter(|text| !text.is_empty())
@@ -379,18 +358,11 @@ fn cp_copies_to_and_from_containers() {
     run_berth(&["cp", "box:/tmp/tree/.", &path("bare")]).ok();
     run_berth(&["cp", "box:/www/page", &path("renamed")]).ok();
     for name in ["fresh/sub/file", "bare/sub/file"] {
-        assert_eq!(
-            fs::read_to_string(host_dir.join(name)).unwrap(),
-            "text\n",
-            "{name}"
-        );
+        assert_eq!(fs::read_to_string(host_dir.join(name)).unwrap(), "text\n", "{name}");
     }
     assert_eq!(fs::read_to_string(host_dir.join("renamed")).unwrap(), "page\n");
     let packed = run_berth(&["cp", "box:/www/page", "-"]);
-    assert!(
-        packed.code == 0 && packed.stdout.starts_with("page\0"),
-        "{packed:?}"
-    );
+    assert!(packed.code == 0 && packed.stdout.starts_with("page\0"), "{packed:?}");
     for args in [
         ["cp", "box:/nothing", &path("x")],
         ["cp", "nobody:/www", &path("x")],
@@ -400,10 +372,7 @@ fn cp_copies_to_and_from_containers() {
         ["cp", "box:/www", &path("page")],
     ] {
         let refused = run_berth(&args);
-        assert!(
-            refused.code == 1 && !refused.stderr.is_empty(),
-            "{args:?}: {refused:?}"
-        );
+        assert!(refused.code == 1 && !refused.stderr.is_empty(), "{args:?}: {refused:?}");
     }
     assert!(!host_dir.join("x").exists());
     bench.finish();
@@ -433,18 +402,13 @@ fn networks_can_be_created_connected_and_removed() {
             .ok(&["inspect", "--format", format, "box"])
             .contains("crate")
     );
-    let document: serde_json::Value =
-        serde_json::from_str(run_berth(&["network", "inspect", "inner"]).ok()).unwrap();
+    let document: serde_json::Value = serde_json::from_str(run_berth(&["network", "inspect", "inner"]).ok()).unwrap();
     assert_eq!(document[0]["Id"], id.as_str());
     assert_eq!(run_berth(&["network", "rm", "inner"]).code, 1);
     run_berth(&["network", "disconnect", "inner", "box"]).ok();
     assert_eq!(run_berth(&["network", "rm", "inner"]).ok(), "inner");
     run_berth(&["network", "rm", "-f", "inner"]).ok();
     run_berth(&["network", "create", "lonely"]).ok();
-    assert!(
-        run_berth(&["network", "prune", "-f"])
-            .ok()
-            .starts_with("lonely\n")
-    );
+    assert!(run_berth(&["network", "prune", "-f"]).ok().starts_with("lonely\n"));
     bench.finish();
 }

@@ -79,18 +79,14 @@ fn berth_and_docker_create_identical_containers() {
     }
     bench.docker.ok(&["create", "--name", "other", "app", "true"]);
     let subnet = crate::networks::subnet(&bench, 1);
-    bench
-        .docker
-        .ok(&["network", "create", "--subnet", &subnet, "net"]);
+    bench.docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     let fixed = crate::networks::subnet_address(&subnet, 77);
     let mut mismatches = Vec::new();
     for line in FLAG_CASES
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
-        let (refused, flags) = line
-            .strip_prefix('!')
-            .map_or((false, line), |flags| (true, flags));
+        let (refused, flags) = line.strip_prefix('!').map_or((false, line), |flags| (true, flags));
         let fill = |arg: &str| {
             arg.replace('~', " ")
                 .replace("DIR", &dir.to_string_lossy())
@@ -112,10 +108,7 @@ fn berth_and_docker_create_identical_containers() {
             rejections == 0 && results[0] == results[1]
         };
         if !agree {
-            mismatches.push(format!(
-                "{line}\n--- docker\n{}\n--- berth\n{}",
-                results[0], results[1]
-            ));
+            mismatches.push(format!("{line}\n--- docker\n{}\n--- berth\n{}", results[0], results[1]));
         }
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n=====\n"));

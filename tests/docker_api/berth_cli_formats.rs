@@ -87,8 +87,7 @@ fn bash_completes_container_names_and_commands() {
         );
         let mut bash = Command::new("bash");
         let path = berth().program().parent().unwrap().display().to_string();
-        bash.args(["-c", &script])
-            .env("PATH", format!("{path}:/usr/bin:/bin"));
+        bash.args(["-c", &script]).env("PATH", format!("{path}:/usr/bin:/bin"));
         bash.env("BERTH_HOST", bench.engine.host())
             .env("DOCKER_HOST", bench.engine.host());
         run(&mut bash, TIMEOUT).ok().to_owned()

@@ -214,9 +214,7 @@ fn build_is_cleaned_up_after_engine_is_killed() {
     let mut bench = TestBench::new();
     let dockerfile = "FROM app\nRUN echo one > /one\nRUN echo begun && sleep 1000";
     let dir = context_dir(&bench, "killed", &[("Dockerfile", dockerfile)]);
-    let mut build = bench
-        .docker
-        .command(&["build", "-t", "killed", &path_string(&dir)]);
+    let mut build = bench.docker.command(&["build", "-t", "killed", &path_string(&dir)]);
     let mut build = Process::start(&mut build, &bench.scratch.join("build.log"));
     until("the last command to run", TIMEOUT, || {
         build.output().contains("\nbegun").then_some(())

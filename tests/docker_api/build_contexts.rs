@@ -37,11 +37,7 @@ fn write_contexts(bench: &TestBench) -> Vec<(String, Vec<u8>)> {
     let dir = bench.scratch.join("files");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("Dockerfile"), COPY_DOCKERFILE).unwrap();
-    fs::write(
-        dir.join("other"),
-        "FROM app\nCOPY seen /\nRUN echo other >> /seen\n",
-    )
-    .unwrap();
+    fs::write(dir.join("other"), "FROM app\nCOPY seen /\nRUN echo other >> /seen\n").unwrap();
     fs::write(dir.join("seen"), "from a file\n").unwrap();
     fs::write(bench.scratch.join("alone"), STANDALONE_DOCKERFILE).unwrap();
     let mut served = vec![("/alone".to_owned(), STANDALONE_DOCKERFILE.as_bytes().to_vec())];
@@ -102,11 +98,7 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
             Some("files/other"),
             "from a file\nother",
         );
-        check(
-            build(&bench, use_berth, &[&format!("{url}/alone")]),
-            None,
-            "alone",
-        );
+        check(build(&bench, use_berth, &[&format!("{url}/alone")]), None, "alone");
         let missing = run(&mut build(&bench, use_berth, &[&format!("{url}/none")]), TIMEOUT);
         assert!(
             missing.code != 0 && missing.stderr.contains("404"),

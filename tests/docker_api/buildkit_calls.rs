@@ -75,10 +75,7 @@ fn llb_builds_are_rejected_immediately() {
     }
     let bench = TestBench::new();
     let mut node = Command::new("node");
-    let output = run(
-        node.args(["-e", LLB_SOLVE_SCRIPT]).arg(bench.engine.socket()),
-        TIMEOUT,
-    );
+    let output = run(node.args(["-e", LLB_SOLVE_SCRIPT]).arg(bench.engine.socket()), TIMEOUT);
     let error = "12 a build by LLB is not supported by this engine: it builds Dockerfiles only";
     assert_eq!(output.ok(), [error; 3].join("\n"));
     bench.finish();

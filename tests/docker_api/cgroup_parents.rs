@@ -95,16 +95,9 @@ fn inspect(bench: &TestBench, format: &str) -> String {
 
 /// Starts a sleeping container and checks that it is under the parent cgroup.
 fn start(bench: &TestBench, parent: &ParentCgroup) {
-    bench.docker.ok(&[
-        "run",
-        "-d",
-        "--name",
-        "box",
-        &parent.flag(),
-        "app",
-        "sleep",
-        "1000",
-    ]);
+    bench
+        .docker
+        .ok(&["run", "-d", "--name", "box", &parent.flag(), "app", "sleep", "1000"]);
     assert_eq!(inspect(bench, "{{.HostConfig.CgroupParent}}"), parent.path());
     let pid = inspect(bench, "{{.State.Pid}}");
     let list = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();

@@ -54,20 +54,15 @@ fn disconnected_clients_leak_no_sockets() {
         for _ in 0..CLIENTS {
             clients.push(open_stream(&bench, "POST /containers/quiet/wait"));
             clients.push(open_stream(&bench, "GET /events"));
-            clients.push(open_stream(
-                &bench,
-                "GET /containers/quiet/logs?stdout=1&follow=1",
-            ));
+            clients.push(open_stream(&bench, "GET /containers/quiet/logs?stdout=1&follow=1"));
         }
         assert!(new() >= clients.len());
         let last = clients.pop().unwrap();
         drop(clients);
         // The remaining client may account for several sockets.
-        until(
-            "disconnected clients' sockets to close",
-            DISCONNECT_TIMEOUT,
-            || (new() <= 4).then_some(()),
-        );
+        until("disconnected clients' sockets to close", DISCONNECT_TIMEOUT, || {
+            (new() <= 4).then_some(())
+        });
         drop(last);
         until("the last client's sockets to close", DISCONNECT_TIMEOUT, || {
             (sockets(&bench).len() <= before.len()).then_some(())

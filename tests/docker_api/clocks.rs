@@ -79,10 +79,7 @@ impl Clocks {
             .arg(format!("-DOFFSET=\"{dir}/offset\""))
             .arg("-o")
             .arg(&library)
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/docker_api/shifted_clock.c"
-            ));
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker_api/shifted_clock.c"));
         let compiled = run(&mut compiler, TIMEOUT);
         assert_eq!(compiled.code, 0, "{}", compiled.stderr);
         for subdir in ["upper", "work"] {
@@ -139,11 +136,7 @@ fn inspect(bench: &TestBench, name: &str, format: &str) -> String {
 
 /// Starts a detached container with extra flags.
 fn run_detached(bench: &TestBench, name: &str, flags: &[&str], script: &str) {
-    let line = [
-        &["run", "-d", "--name", name],
-        flags,
-        &["app", "sh", "-c", script],
-    ];
+    let line = [&["run", "-d", "--name", name], flags, &["app", "sh", "-c", script]];
     bench.docker.ok(&line.concat());
 }
 
@@ -275,9 +268,7 @@ fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
         "{restarts} restarts in {elapsed:?}"
     );
     assert_eq!(inspect(bench, "grown", HEALTH), "starting");
-    let probes = bench
-        .docker
-        .ok(&["exec", "probed", "sh", "-c", "wc -l < /probes"]);
+    let probes = bench.docker.ok(&["exec", "probed", "sh", "-c", "wc -l < /probes"]);
     let probes: u128 = probes.trim().parse().unwrap();
     let max_probes = start_times.failing.elapsed().as_millis() / 500 + 4;
     assert!(
@@ -393,10 +384,7 @@ fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
         let before = cpu_ticks(&processes);
         sleep_for(Duration::from_secs(1));
         let used = cpu_ticks(&processes) - before;
-        assert!(
-            used < 30,
-            "{used} hundredths of a second after a jump of {jump} s"
-        );
+        assert!(used < 30, "{used} hundredths of a second after a jump of {jump} s");
     }
     clocks.jump(0);
 }
@@ -419,12 +407,7 @@ fn engine_restarts_correctly_with_different_clocks() {
     let started = start_failing_containers(&bench, 6);
     run_detached(&bench, "again", &["--restart", "always"], "sleep 0.2; exit 3");
     run_detached(&bench, "deaf", &[], IGNORE_SIGTERM_SCRIPT);
-    run_detached(
-        &bench,
-        "ends",
-        &[],
-        "while ! test -e /go; do sleep 0.05; done; exit 6",
-    );
+    run_detached(&bench, "ends", &[], "while ! test -e /go; do sleep 0.05; done; exit 6");
     let pid = inspect(&bench, "web", ".State.Pid");
     for (monotonic, wall) in [(0, 400 * DAY), (90_000_000, -400 * DAY), (1_000, 0)] {
         clocks.set_monotonic_offset(monotonic);

@@ -13,8 +13,7 @@ const SUITES: &str = "archive:: build_contexts:: commit:: exec:: health:: logs::
     stats:: transcript:: volumes:: websocket::";
 
 /// Tests that run even without `BERTH_TEST_FULL`.
-const SAMPLE: &str =
-    "old_api::unescaped_json_in_query_string_is_accepted exec::exit_codes_and_messages_of_exec";
+const SAMPLE: &str = "old_api::unescaped_json_in_query_string_is_accepted exec::exit_codes_and_messages_of_exec";
 
 /// Tests that do not apply to the cluster socket; `docs/COMPATIBILITY.md` explains why.
 const EXCEPTIONS: [&str; 10] = [

@@ -48,8 +48,7 @@ fn commit_creates_image_from_container() {
             docker.ok(&["image", "inspect", "--format", format, "made:1"]),
             "Somebody a note 2"
         );
-        let inspect =
-            |image: &str, template: &str| docker.ok(&["image", "inspect", "--format", template, image]);
+        let inspect = |image: &str, template: &str| docker.ok(&["image", "inspect", "--format", template, image]);
         assert_eq!(inspect("made:1", "{{.Parent}}"), inspect("app", "{{.Id}}"));
         assert_eq!(inspect("app", "{{.Parent}}"), "");
         check_commit_of_running_container(bench);

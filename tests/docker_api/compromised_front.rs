@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use berth_harness::until;
 use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
-    socketpair,
+    AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg, socketpair,
 };
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
@@ -147,9 +146,7 @@ fn read_response_header(mut stream: &UnixStream) -> String {
 }
 
 fn engine_fd_count(bench: &TestBench) -> usize {
-    fs::read_dir(format!("/proc/{}/fd", bench.engine.id()))
-        .unwrap()
-        .count()
+    fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap().count()
 }
 
 /// Asserts that normal clients are still served through the real front process.
@@ -206,10 +203,7 @@ fn malformed_requests_from_front_are_rejected() {
         ("another host", with("/_ping", "http://elsewhere/_ping")),
         ("a header", with("null", "\"a\\r\\nX-Real-User: root\"")),
         ("negative length", with("\"length\":0", "\"length\":-1")),
-        (
-            "oversized path",
-            with("/_ping", &format!("/{}", "a".repeat(100_000))),
-        ),
+        ("oversized path", with("/_ping", &format!("/{}", "a".repeat(100_000)))),
     ] {
         let (local, remote) = intruder.request();
         drop(remote);
@@ -241,10 +235,7 @@ fn malformed_bodies_from_front_create_no_container() {
         ("an oversized chunk", frame(b'D', &long)),
         ("an empty chunk", frame(b'D', b"")),
         ("an end frame with a payload", frame(b'E', b"x")),
-        (
-            "EOF in the middle of a chunk",
-            frame_with_length(b'D', 100, b"abc"),
-        ),
+        ("EOF in the middle of a chunk", frame_with_length(b'D', 100, b"abc")),
     ] {
         let (local, remote) = intruder.request();
         drop(remote);
@@ -289,17 +280,8 @@ fn engine_accepts_only_stream_sockets_from_front() {
         intruder.send(b"request", &[descriptor.as_fd()]).unwrap();
     }
     intruder.send(b"request", &[]).unwrap();
-    intruder
-        .send(b"request", &[local.as_fd(), remote.as_fd()])
-        .unwrap();
-    for message in [
-        &b"ready"[..],
-        b"stop",
-        b"keys",
-        b"REQUEST",
-        b"request\0",
-        &[0xff; 64],
-    ] {
+    intruder.send(b"request", &[local.as_fd(), remote.as_fd()]).unwrap();
+    for message in [&b"ready"[..], b"stop", b"keys", b"REQUEST", b"request\0", &[0xff; 64]] {
         intruder.send(message, &[remote.as_fd()]).unwrap();
     }
     intruder.send(&[b'x'; 65], &[remote.as_fd()]).unwrap();
@@ -341,10 +323,7 @@ fn half_open_requests_are_limited_and_time_out() {
         open.push(local);
     }
     let peak = engine_fd_count(&bench);
-    assert!(
-        peak <= before + MAX_REQUESTS + EXTRA_FD_ALLOWANCE,
-        "{peak} of {before}"
-    );
+    assert!(peak <= before + MAX_REQUESTS + EXTRA_FD_ALLOWANCE, "{peak} of {before}");
     // Requests over the limit are closed immediately.
     for last in &open[MAX_REQUESTS + 40..] {
         assert_eq!(read_until_closed(last), b"");
@@ -414,11 +393,7 @@ fn front_stderr_cannot_flood_the_log() {
     let log = bench.engine.log();
     assert!(log.contains("front: xxx"), "{} bytes", log.len());
     assert!(!log.contains('\x1b'));
-    assert!(
-        log.len() < seconds * 70 * 1024,
-        "{} bytes in {seconds} s",
-        log.len()
-    );
+    assert!(log.len() < seconds * 70 * 1024, "{} bytes in {seconds} s", log.len());
     assert_still_serving(&bench);
     bench.finish();
 }
@@ -436,10 +411,7 @@ fn privileged_engine_has_no_listening_socket() {
         let all = all.filter_map(|entry| fs::read_link(entry.unwrap().path()).ok());
         all.map(|target| target.to_string_lossy().into_owned()).collect()
     };
-    let (engine, table) = (
-        open(bench.engine.id()),
-        fs::read_to_string("/proc/net/unix").unwrap(),
-    );
+    let (engine, table) = (open(bench.engine.id()), fs::read_to_string("/proc/net/unix").unwrap());
     for line in table.lines().skip(1) {
         let fields: Vec<&str> = line.split_whitespace().collect();
         // This flag value (`__SO_ACCEPTCON`) marks a listening socket.

@@ -86,9 +86,7 @@ fn assert_state_matches_host(api: &Api, cgroup: &str) {
 fn run_concurrent_operations(flags: &[&str]) {
     let bench = TestBench::new();
     let api = Api::new(&bench);
-    bench
-        .docker
-        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);
         host.bridge_ports.is_empty().then_some(host)

@@ -129,10 +129,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
         dir.join("layer.tar"),
     )
     .unwrap();
-    let sum = run(
-        Command::new("sha256sum").arg(dir.join("layer.tar")),
-        BUILD_TIMEOUT,
-    );
+    let sum = run(Command::new("sha256sum").arg(dir.join("layer.tar")), BUILD_TIMEOUT);
     let layer = format!("sha256:{}", sum.stdout.split(' ').next().unwrap());
     let mut manifest = Vec::new();
     for (number, line) in BASES.lines().filter(|line| !line.starts_with('#')).enumerate() {
@@ -154,10 +151,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
     std::fs::write(dir.join("manifest.json"), Value::from(manifest).to_string()).unwrap();
     let archive = bench.scratch.join("bases.tar");
     let mut tar = Command::new("tar");
-    let packed = run(
-        tar.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."),
-        BUILD_TIMEOUT,
-    );
+    let packed = run(tar.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."), BUILD_TIMEOUT);
     assert_eq!(packed.code, 0, "{}", packed.stderr);
     archive
 }
@@ -217,10 +211,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
     };
     let failures: BTreeMap<String, String> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(work)).collect();
-        workers
-            .into_iter()
-            .flat_map(|worker| worker.join().unwrap())
-            .collect()
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
     let is_built = |case: &&Case| !failures.contains_key(&case.name());
     let tags: Vec<String> = cases
@@ -257,10 +248,7 @@ fn without_paths(output: &str, dir: &str) -> String {
 
 /// The client's last output line, which holds the error. Earlier lines vary between versions.
 fn last_line(output: &str) -> String {
-    let line = output
-        .lines()
-        .rfind(|line| !line.trim().is_empty())
-        .unwrap_or_default();
+    let line = output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
     format!("! {line}\n")
 }
 
@@ -280,10 +268,7 @@ fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
             writeln!(text, "{name} {value}").unwrap();
         }
     }
-    if let Some(author) = image.config["author"]
-        .as_str()
-        .filter(|author| !author.is_empty())
-    {
+    if let Some(author) = image.config["author"].as_str().filter(|author| !author.is_empty()) {
         writeln!(text, "Author {author}").unwrap();
     }
     // For a `FROM scratch` image, list all files.
@@ -380,11 +365,7 @@ fn build_case_files_round_trip() {
         let cases = parse(&text);
         assert_eq!(render(&cases), text, "{name}");
         for case in &cases {
-            assert!(
-                case.error_has_line_number(),
-                "{}: the message needs a line",
-                case.title
-            );
+            assert!(case.error_has_line_number(), "{}: the message needs a line", case.title);
         }
         names.extend(cases.iter().map(Case::name));
     }

@@ -30,16 +30,12 @@ fn mounts_are_created_at_dangling_symlink_targets() {
         format!("{}:/etc/localtime:ro", zone.display()),
         format!("{}:/var/run/docker.sock", zone.display()),
     );
-    let script =
-        "cat /etc/localtime /var/run/docker.sock; pwd; touch /cache/c /volume/v; ls /srv/cache /srv/volume";
+    let script = "cat /etc/localtime /var/run/docker.sock; pwd; touch /cache/c /volume/v; ls /srv/cache /srv/volume";
     let output = docker.ok(&[
-        "run", "--rm", "-v", &zone, "-v", &socket, "--tmpfs", "/cache", "-v", "/volume", "-w", "/work",
-        "linked", "sh", "-c", script,
+        "run", "--rm", "-v", &zone, "-v", &socket, "--tmpfs", "/cache", "-v", "/volume", "-w", "/work", "linked", "sh",
+        "-c", script,
     ]);
-    assert_eq!(
-        output,
-        "host\nhost\n/data/current\n/srv/cache:\nc\n\n/srv/volume:\nv"
-    );
+    assert_eq!(output, "host\nhost\n/data/current\n/srv/cache:\nc\n\n/srv/volume:\nv");
     docker.ok(&["rm", "made"]);
     bench.finish();
 }

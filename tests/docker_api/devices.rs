@@ -11,9 +11,7 @@ fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
 }
 
 fn assert_run_fails(bench: &TestBench, flags: &[&str], message: &str) {
-    let finished = bench
-        .docker
-        .run(&[&["run", "--rm"], flags, &["app", "true"]].concat());
+    let finished = bench.docker.run(&[&["run", "--rm"], flags, &["app", "true"]].concat());
     assert_ne!(finished.code, 0, "{flags:?}");
     assert!(
         finished.stderr.contains(message),
@@ -41,14 +39,7 @@ fn device_flags_grant_access_to_host_devices() {
     // Map `/dev/zero` to a different path in the container.
     let read = "head -c 3 /dev/nought > /dev/null && echo read";
     assert_eq!(sh(&bench, &["--device", "/dev/zero:/dev/nought"], read), "read");
-    assert!(
-        sh(
-            &bench,
-            &["--device", "/dev/zero:/dev/deep/er"],
-            "ls -l /dev/deep/er"
-        )
-        .starts_with("crw")
-    );
+    assert!(sh(&bench, &["--device", "/dev/zero:/dev/deep/er"], "ls -l /dev/deep/er").starts_with("crw"));
     // A device that containers lack by default: without `--device`, a node with the same major and minor
     // cannot be opened.
     let (path, node) = (
@@ -71,10 +62,7 @@ fn device_flags_grant_access_to_host_devices() {
         &format!("(head -c 0 < {path} && echo opened) 2>/dev/null; true"),
     );
     assert_eq!(mknod_only, "");
-    assert_eq!(
-        sh(&bench, &["--device-cgroup-rule", "c 10:237 rwm"], node),
-        "opened"
-    );
+    assert_eq!(sh(&bench, &["--device-cgroup-rule", "c 10:237 rwm"], node), "opened");
     assert_run_fails(
         &bench,
         &["--device", "/dev/there-is-none"],
@@ -124,22 +112,14 @@ fn privileged_mode_grants_all_daemon_privileges() {
         .docker
         .ok(&["create", "--name", "priv", "--privileged", "app", "true"]);
     let format = "{{.HostConfig.Privileged}} {{json .HostConfig.MaskedPaths}}";
-    assert_eq!(
-        bench.docker.ok(&["inspect", "--format", format, &masked]),
-        "true null"
-    );
+    assert_eq!(bench.docker.ok(&["inspect", "--format", format, &masked]), "true null");
     // `exec --privileged` gets more capabilities than its container.
     bench
         .docker
         .ok(&["run", "-d", "--name", "plain", "app", "sleep", "1000"]);
-    let line = bench.docker.ok(&[
-        "exec",
-        "--privileged",
-        "plain",
-        "grep",
-        "CapEff:",
-        "/proc/self/status",
-    ]);
+    let line = bench
+        .docker
+        .ok(&["exec", "--privileged", "plain", "grep", "CapEff:", "/proc/self/status"]);
     assert!(line.ends_with(&own_bounding_set()), "{line}");
     let line = bench
         .docker
@@ -160,10 +140,7 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
             "00000000a80425da",
         ),
         (vec!["--cap-drop", "all"], "0000000000000000"),
-        (
-            vec!["--cap-drop", "ALL", "--cap-add", "NET_RAW"],
-            "0000000000002000",
-        ),
+        (vec!["--cap-drop", "ALL", "--cap-add", "NET_RAW"], "0000000000002000"),
     ] {
         assert_eq!(status(&bench, &flags, "CapEff"), expected, "{flags:?}");
     }
@@ -171,10 +148,7 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
         .engine
         .differs("runc cannot grant capabilities that the host lacks")
     {
-        assert_eq!(
-            status(&bench, &["--cap-add", "ALL"], "CapEff"),
-            own_bounding_set()
-        );
+        assert_eq!(status(&bench, &["--cap-add", "ALL"], "CapEff"), own_bounding_set());
     }
     assert_run_fails(&bench, &["--cap-add", "NONSENSE"], "unknown capability");
     bench.finish();
@@ -183,11 +157,7 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
 #[test]
 fn all_security_opt_forms_are_handled() {
     let bench = TestBench::new();
-    for option in [
-        "no-new-privileges",
-        "no-new-privileges=true",
-        "no-new-privileges:true",
-    ] {
+    for option in ["no-new-privileges", "no-new-privileges=true", "no-new-privileges:true"] {
         assert_eq!(
             status(&bench, &["--security-opt", option], "NoNewPrivs"),
             "1",
@@ -195,11 +165,7 @@ fn all_security_opt_forms_are_handled() {
         );
     }
     assert_eq!(
-        status(
-            &bench,
-            &["--security-opt", "no-new-privileges=false"],
-            "NoNewPrivs"
-        ),
+        status(&bench, &["--security-opt", "no-new-privileges=false"], "NoNewPrivs"),
         "0"
     );
     for option in ["label=disable", "label=type:svirt_apache", "apparmor=unconfined"] {
@@ -226,20 +192,11 @@ fn all_security_opt_forms_are_handled() {
     let own = bench
         .docker
         .run(&["run", "--rm", "--security-opt", &option, "app", "mkdir", "/x"]);
-    assert!(
-        own.code != 0 && own.stderr.contains("No space left"),
-        "{}",
-        own.stderr
-    );
+    assert!(own.code != 0 && own.stderr.contains("No space left"), "{}", own.stderr);
     assert_eq!(status(&bench, &["--security-opt", &option], "Seccomp"), "2");
-    if !bench
-        .engine
-        .differs("dockerd does not warn about unknown syscalls")
-    {
+    if !bench.engine.differs("dockerd does not warn about unknown syscalls") {
         fs::write(&profile, text.replace("mkdirat", "mkdri")).unwrap();
-        let created = bench
-            .docker
-            .run(&["create", "--security-opt", &option, "app", "true"]);
+        let created = bench.docker.run(&["create", "--security-opt", &option, "app", "true"]);
         assert!(created.stderr.contains("no effect on them: mkdri"), "{created:?}");
     }
     fs::write(&profile, r#"{"defaultAction":"SCMP_ACT_NONSENSE"}"#).unwrap();
@@ -288,15 +245,11 @@ fn init_reaps_orphans_and_forwards_signals() {
     let seen = sh(&bench, &["--init"], script);
     assert!(seen.ends_with(" reaped") && !seen.starts_with("1 "), "{seen}");
     assert_eq!(
-        docker
-            .run(&["run", "--rm", "--init", "app", "sh", "-c", "exit 7"])
-            .code,
+        docker.run(&["run", "--rm", "--init", "app", "sh", "-c", "exit 7"]).code,
         7
     );
     assert_eq!(
-        docker
-            .run(&["run", "--rm", "--init", "app", "nothing-like-it"])
-            .code,
+        docker.run(&["run", "--rm", "--init", "app", "nothing-like-it"]).code,
         127
     );
     docker.ok(&[
@@ -314,10 +267,7 @@ fn init_reaps_orphans_and_forwards_signals() {
         docker.ok(&["logs", "traps"]).contains("ready").then_some(())
     });
     docker.ok(&["stop", "-t", "60", "traps"]);
-    assert_eq!(
-        docker.ok(&["inspect", "--format", "{{.State.ExitCode}}", "traps"]),
-        "9"
-    );
+    assert_eq!(docker.ok(&["inspect", "--format", "{{.State.ExitCode}}", "traps"]), "9");
     // Under `--init`, SIGTERM kills even a command that has no signal handler.
     docker.ok(&["run", "-d", "--init", "--name", "plain", "app", "sleep", "1000"]);
     docker.ok(&["stop", "-t", "60", "plain"]);

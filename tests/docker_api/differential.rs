@@ -52,11 +52,7 @@ impl Case {
 }
 
 fn report_mismatch(mismatches: &mut String, line: &str, expected: &str, actual: &str) {
-    write!(
-        mismatches,
-        "$ {line}\n--- expected\n{expected}--- actual\n{actual}\n"
-    )
-    .unwrap();
+    write!(mismatches, "$ {line}\n--- expected\n{expected}--- actual\n{actual}\n").unwrap();
 }
 
 fn parse(text: &str) -> Vec<Case> {
@@ -139,10 +135,7 @@ fn normalize(text: &str) -> String {
             plain.push_str(if found.is_some() { shown } else { &rest[..taken] });
             rest = &rest[taken..];
         }
-        if RACY_CLIENT_MESSAGES
-            .iter()
-            .any(|fragments| plain.ends_with(fragments))
-        {
+        if RACY_CLIENT_MESSAGES.iter().any(|fragments| plain.ends_with(fragments)) {
             continue;
         }
         let plain = without_runc(&plain);
@@ -200,8 +193,7 @@ fn match_variable(text: &str) -> Option<(usize, &'static str)> {
     match_timestamp(text).or_else(|| match_address(text)).or_else(|| {
         let number: u32 = text[..digits].parse().ok()?;
         // Ephemeral ports assigned by the daemon.
-        (digits == 5 && (32_768..=65_535).contains(&number) && !text[digits..].starts_with('.'))
-            .then_some((5, "PORT"))
+        (digits == 5 && (32_768..=65_535).contains(&number) && !text[digits..].starts_with('.')).then_some((5, "PORT"))
     })
 }
 
@@ -243,8 +235,7 @@ fn match_address(text: &str) -> Option<(usize, &'static str)> {
         .take_while(|byte| byte.is_ascii_digit() || *byte == b'.')
         .count();
     let parts = text[..length].split('.').filter(|part| !part.is_empty()).count();
-    let own =
-        text.starts_with("172.") || (213..=220).any(|second| text.starts_with(&format!("10.{second}.")));
+    let own = text.starts_with("172.") || (213..=220).any(|second| text.starts_with(&format!("10.{second}.")));
     (own && parts == 4).then_some((length, "ADDRESS"))
 }
 
@@ -307,10 +298,7 @@ fn check(name: &str) {
         }
         report_mismatch(&mut mismatches, &case.line, expected, &actual);
         if record {
-            let why = case
-                .deviation
-                .take()
-                .map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
+            let why = case.deviation.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
             case.deviation = Some((why, actual)).filter(|(_, actual)| *actual != case.transcript);
         }
     }
@@ -395,8 +383,7 @@ fn invalid_flags() {
 #[test]
 fn case_files_round_trip() {
     for name in [
-        "create", "state", "inspect", "images", "volumes", "exec", "lists", "fields", "streams", "changes",
-        "flags",
+        "create", "state", "inspect", "images", "volumes", "exec", "lists", "fields", "streams", "changes", "flags",
     ] {
         let text = std::fs::read_to_string(case_file_path(name)).unwrap();
         assert_eq!(render(&parse(&text)), text, "{name}");

@@ -25,20 +25,7 @@ const RECORD_COUNT: u8 = 100;
 
 /// Builds an A query, optionally with an EDNS UDP payload size.
 fn query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
-    let mut bytes = vec![
-        0xab,
-        0xcd,
-        1,
-        0,
-        0,
-        1,
-        0,
-        0,
-        0,
-        0,
-        0,
-        u8::from(udp_size.is_some()),
-    ];
+    let mut bytes = vec![0xab, 0xcd, 1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(udp_size.is_some())];
     for label in name.split('.') {
         bytes.push(u8::try_from(label.len()).unwrap());
         bytes.extend_from_slice(label.as_bytes());
@@ -142,9 +129,7 @@ fn query_tcp(stream: &mut TcpStream, query: &[u8]) -> Vec<u8> {
 fn start_with_dns() -> TestBench {
     let bench = TestBench::new();
     let subnet = subnet(&bench, 1);
-    bench
-        .docker
-        .ok(&["network", "create", "--subnet", &subnet, "net"]);
+    bench.docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     let server = subnet_address(&subnet, 53).replacen("10.", "127.", 1);
     start_dns_server(&server);
     for name in ["user", "web"] {
@@ -175,10 +160,7 @@ fn large_dns_responses_need_tcp_or_edns() {
         for (udp_size, expected) in [(None, "cut 0"), (Some(600), "cut 35"), (Some(4096), "whole 100")] {
             let response = query_udp(&query("long.example", udp_size));
             assert_eq!(summarize(&response), expected, "{udp_size:?}");
-            assert!(
-                response.len() <= usize::from(udp_size.unwrap_or(512)),
-                "{udp_size:?}"
-            );
+            assert!(response.len() <= usize::from(udp_size.unwrap_or(512)), "{udp_size:?}");
         }
         // Several queries on one TCP connection, for both local and external names.
         let mut stream = connect();

@@ -34,10 +34,7 @@ fn duplicate_layer_archive(bench: &TestBench) -> String {
     fs::write(dir.join("config.json"), config.to_string()).unwrap();
     fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
     let archive_path = bench.scratch.join("twice.tar").to_string_lossy().into_owned();
-    tar(
-        &["-cf", &archive_path, "config.json", "manifest.json", &layer],
-        &dir,
-    );
+    tar(&["-cf", &archive_path, "config.json", "manifest.json", &layer], &dir);
     archive_path
 }
 

@@ -120,9 +120,7 @@ fn exec_inherits_container_environment_and_privileges() {
             "box",
             &["-e", "A=1", "-e", "B=2", "-w", "/www", "--ulimit", "nofile=77:88"],
         );
-        let sh = |flags: &[&str], script: &str| {
-            docker.ok(&[&["exec"], flags, &["box", "sh", "-c", script]].concat())
-        };
+        let sh = |flags: &[&str], script: &str| docker.ok(&[&["exec"], flags, &["box", "sh", "-c", script]].concat());
         assert_eq!(sh(&[], "pwd; echo $A $B $HOME $TERM"), "/www\n1 2 /root");
         assert_eq!(
             sh(&["-e", "B=3", "-w", "/tmp"], "pwd; echo $A $B; ulimit -n"),
@@ -204,10 +202,7 @@ fn exit_codes_and_messages_of_exec() {
             "{code} {text}"
         );
         let (code, text) = exec(&["nobody", "true"]);
-        assert!(
-            code == 1 && text.contains("No such container: nobody"),
-            "{code} {text}"
-        );
+        assert!(code == 1 && text.contains("No such container: nobody"), "{code} {text}");
         docker.ok(&["kill", "box"]);
         until("the container to exit", TIMEOUT, || {
             (docker.ok(&["ps", "-q"]).is_empty()).then_some(())
@@ -263,9 +258,7 @@ fn exec_cannot_be_used_to_escape() {
     start_container(&bench, "box", &[]);
     for number in 3..12 {
         let directory = format!("/proc/self/fd/{number}");
-        let finished = bench
-            .docker
-            .run(&["exec", "-w", &directory, "box", "ls", "../../.."]);
+        let finished = bench.docker.run(&["exec", "-w", &directory, "box", "ls", "../../.."]);
         assert_ne!(finished.code, 0, "{directory}: {}", finished.stdout);
     }
     // Container processes must not be able to reach the runtime binary through `/proc/PID/exe` of a starting
@@ -295,9 +288,8 @@ fn exec_without_upgrade_gets_eof_and_requested_framing() {
     start_container(&bench, "box", &[]);
     let socket = bench.engine.socket();
     let json = [("Content-Type", "application/json")];
-    let post = |target: &str, body: &Value| {
-        request_unix(&socket, "POST", target, &json, body.to_string().as_bytes()).unwrap()
-    };
+    let post =
+        |target: &str, body: &Value| request_unix(&socket, "POST", target, &json, body.to_string().as_bytes()).unwrap();
     for (create_tty, start_tty, expected) in [
         (false, false, "\x01\0\0\0\0\0\0\x03hi\n"),
         (false, true, "hi\n"),
@@ -318,10 +310,7 @@ fn exec_without_upgrade_gets_eof_and_requested_framing() {
             );
             let state = request_unix(&socket, "GET", &format!("/exec/{exec}/json"), &[], b"").unwrap();
             let state = state.json();
-            assert_eq!(
-                (&state["Running"], &state["ExitCode"]),
-                (&json!(false), &json!(code))
-            );
+            assert_eq!((&state["Running"], &state["ExitCode"]), (&json!(false), &json!(code)));
         }
     }
     force_remove(&bench, "box");

@@ -27,12 +27,7 @@ fn assert_fails(bench: &TestBench, arguments: &[&str], code: i32, expected: &str
 #[test]
 fn not_found_errors_name_the_object() {
     let bench = TestBench::new();
-    assert_fails(
-        &bench,
-        &["run", "--pull", "never", "nosuch:1", "true"],
-        125,
-        "nosuch:1",
-    );
+    assert_fails(&bench, &["run", "--pull", "never", "nosuch:1", "true"], 125, "nosuch:1");
     for command in ["start", "stop", "restart", "logs", "wait", "inspect", "rm"] {
         assert_fails(&bench, &[command, "ghost"], 1, "ghost");
     }
@@ -55,12 +50,7 @@ fn name_and_port_conflicts_are_reported() {
         "1000",
     ]);
     let port = bench.docker.ok(&["port", "old-web", "80"]);
-    assert_fails(
-        &bench,
-        &["run", "--name", "old-web", "app", "true"],
-        125,
-        "/old-web",
-    );
+    assert_fails(&bench, &["run", "--name", "old-web", "app", "true"], 125, "/old-web");
     let taken = format!("{port}:80");
     assert_fails(
         &bench,
@@ -113,10 +103,7 @@ fn unsupported_options_are_rejected_by_name() {
         );
     }
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
-    if !bench
-        .engine
-        .differs("dockerd accepts any string as cgroup parent")
-    {
+    if !bench.engine.differs("dockerd accepts any string as cgroup parent") {
         assert_fails(
             &bench,
             &["create", "--cgroup-parent", "/x/../y", "app", "true"],
@@ -151,16 +138,10 @@ fn malformed_requests_get_json_error_responses() {
         ("GET", "/v1.41/containers/json?filters=nonsense", b"", 400),
         ("GET", "/v1.41/nosuch", b"", 404),
         ("GET", "/v1.41/containers/x%00y/json", b"", 404),
-        (
-            "POST",
-            "/v1.41/images/create?fromSrc=-&repo=Bad!Name",
-            b"junk",
-            400,
-        ),
+        ("POST", "/v1.41/images/create?fromSrc=-&repo=Bad!Name", b"junk", 400),
     ] {
         let response = request_unix(&socket, method, target, &json, body).unwrap();
-        let unclassified =
-            response.status == 500 && bench.engine.differs("dockerd returns 500 for malformed requests");
+        let unclassified = response.status == 500 && bench.engine.differs("dockerd returns 500 for malformed requests");
         assert!(
             response.status == status || unclassified,
             "{method} {target}: {} {}",
@@ -216,10 +197,7 @@ fn socket_is_restricted_to_root_and_its_group() {
         return;
     }
     let bench = TestBench::new();
-    let mode = std::fs::metadata(bench.engine.socket())
-        .unwrap()
-        .permissions()
-        .mode();
+    let mode = std::fs::metadata(bench.engine.socket()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
     let denied = berth_harness::run(
         std::process::Command::new("setpriv")
@@ -353,10 +331,7 @@ fn early_response_reaches_client_that_is_still_sending() {
             }
             let mut response = String::new();
             stream.read_to_string(&mut response).unwrap();
-            assert!(
-                response.contains("{\"message\":"),
-                "{options:?} {path}: {response}"
-            );
+            assert!(response.contains("{\"message\":"), "{options:?} {path}: {response}");
         }
         bench.finish();
     }

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Disk, DockerCli, Engine, ProxyRules, Registry, RegistryProxy, Scratch, busybox_rootfs, clients,
-    need_root, run, until,
+    Disk, DockerCli, Engine, ProxyRules, Registry, RegistryProxy, Scratch, busybox_rootfs, clients, need_root, run,
+    until,
 };
 
 use crate::berth;
@@ -57,12 +57,8 @@ impl SmallDiskEngine {
     }
 
     fn state(&self, name: &str) -> String {
-        self.docker.ok(&[
-            "inspect",
-            "--format",
-            "{{.State.Status}} {{.State.ExitCode}}",
-            name,
-        ])
+        self.docker
+            .ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name])
     }
 
     fn finish(mut self) {
@@ -88,16 +84,9 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     docker.ok(&["rename", "new", "renamed"]);
     let refused = docker.run(&["start", "waits"]);
     assert_ne!(refused.code, 0, "there is no space for its files");
-    assert!(
-        refused.stderr.contains("No space left on device"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("No space left on device"), "{}", refused.stderr);
     assert_eq!(docker.ok(&["exec", "stays", "echo", "there"]), "there");
-    assert_eq!(
-        docker.ok(&["ps", "--format", "{{.Names}}"]),
-        "tells\ntalks\nstays"
-    );
+    assert_eq!(docker.ok(&["ps", "--format", "{{.Names}}"]), "tells\ntalks\nstays");
     assert!(docker.ok(&["logs", "talks"]).starts_with("word\nword\n"));
     docker.ok(&["stop", "talks"]);
     assert_eq!(small.state("talks"), "exited 5");
@@ -176,9 +165,7 @@ fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
         blobs.filter(|line| !line.contains(" bytes=")).count()
     };
     let fill_file = fill_disk_leaving(&small.scratch.join("engine"), RESERVED_MIB + 40);
-    docker
-        .run(&["pull", &name])
-        .assert_fails("less than 1 GiB is free");
+    docker.run(&["pull", &name]).assert_fails("less than 1 GiB is free");
     assert_eq!(full_downloads(), 2);
     std::fs::remove_file(fill_file).unwrap();
     docker.ok(&["pull", &name]);

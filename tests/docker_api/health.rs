@@ -34,21 +34,14 @@ fn run_with_health_check(bench: &TestBench, name: &str, check: &str, flags: &[&s
         "--health-interval",
         "300ms",
     ];
-    bench
-        .docker
-        .ok(&[&line, flags, &["app", "sleep", "1000"]].concat());
+    bench.docker.ok(&[&line, flags, &["app", "sleep", "1000"]].concat());
 }
 
 #[test]
 fn probe_results_determine_health_status() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        run_with_health_check(
-            bench,
-            "box",
-            "echo looked; test -e /well",
-            &["--health-retries", "2"],
-        );
+        run_with_health_check(bench, "box", "echo looked; test -e /well", &["--health-retries", "2"]);
         let row = docker.ok(&["ps", "--format", "{{.Status}}"]);
         assert!(
             row.contains("(health: starting)") || row.contains("(unhealthy)"),
@@ -62,18 +55,10 @@ fn probe_results_determine_health_status() {
             (&last["ExitCode"], &last["Output"]),
             (&Value::from(1), &Value::from("looked\n"))
         );
-        assert!(
-            docker
-                .ok(&["ps", "--format", "{{.Status}}"])
-                .ends_with("(unhealthy)")
-        );
+        assert!(docker.ok(&["ps", "--format", "{{.Status}}"]).ends_with("(unhealthy)"));
         docker.ok(&["exec", "box", "touch", "/well"]);
         wait_for_health(bench, "box", "healthy");
-        assert!(
-            docker
-                .ok(&["ps", "--format", "{{.Status}}"])
-                .ends_with("(healthy)")
-        );
+        assert!(docker.ok(&["ps", "--format", "{{.Status}}"]).ends_with("(healthy)"));
         assert_eq!(
             docker.ok(&["ps", "--filter", "health=healthy", "--format", "{{.Names}}"]),
             "box"
@@ -131,12 +116,7 @@ fn a_probe_that_hangs_is_killed() {
             &["--health-timeout", "1s", "--health-retries", "1"],
         );
         wait_for_health(bench, "box", "unhealthy");
-        let last = health(bench, "box")["Log"]
-            .as_array()
-            .unwrap()
-            .last()
-            .unwrap()
-            .clone();
+        let last = health(bench, "box")["Log"].as_array().unwrap().last().unwrap().clone();
         assert_eq!(last["ExitCode"], -1);
         let output = last["Output"].as_str().unwrap();
         assert!(

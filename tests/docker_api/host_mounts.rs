@@ -16,9 +16,7 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
         let on_host = fs::metadata(path).unwrap();
         let bind = format!("{path}:{path}");
         let run = ["run", "--rm", "-v", &bind, "app", "busybox"];
-        let output = bench
-            .docker
-            .ok(&[&run[..], &["stat", "-c", "%d %i", path]].concat());
+        let output = bench.docker.ok(&[&run[..], &["stat", "-c", "%d %i", path]].concat());
         assert_eq!(output, format!("{} {}", on_host.dev(), on_host.ino()), "{path}");
         let own = bench
             .docker
@@ -28,9 +26,7 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
     // With the host's `/dev` mounted, the TTY and the standard devices still work.
     let script = "test -t 0 && echo x > /dev/null && busybox head -c 4 /dev/urandom | busybox wc -c";
     let run = ["run", "-d", "-t", "--name", "tool", "-v", "/dev:/dev"];
-    bench
-        .docker
-        .ok(&[&run[..], &["app", "sh", "-c", script]].concat());
+    bench.docker.ok(&[&run[..], &["app", "sh", "-c", script]].concat());
     bench.docker.ok(&["wait", "tool"]);
     assert_eq!(bench.docker.ok(&["logs", "tool"]).trim(), "4");
     bench.docker.ok(&["rm", "tool"]);
@@ -38,11 +34,7 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
     let script = "ls /sys/class > /dev/null && echo x 2> /dev/null > /sys/kernel/notes || echo refused";
     let run = [&["run", "--rm"], &bind[..], &["app", "sh", "-c", script]].concat();
     assert_eq!(bench.docker.ok(&run), "refused");
-    assert_fails(
-        &bench,
-        &["run", "--rm", "-v", "/tmp:/proc", "app", "true"],
-        "/proc",
-    );
+    assert_fails(&bench, &["run", "--rm", "-v", "/tmp:/proc", "app", "true"], "/proc");
     bench.finish();
 }
 
@@ -61,24 +53,17 @@ fn later_host_mounts_propagate_into_bind_mount_of_root() {
     let run = ["run", "-d", "--name", "files", "-v", "/:/host"];
     bench.docker.ok(&[&run[..], &["app", "sleep", "1000"]].concat());
     let format = "{{range .Mounts}}{{.Propagation}}{{end}}";
-    assert_eq!(
-        bench.docker.ok(&["inspect", "--format", format, "files"]),
-        "rslave"
-    );
+    assert_eq!(bench.docker.ok(&["inspect", "--format", format, "files"]), "rslave");
     let disk = bench.scratch.join("disk");
     let disk_path = disk.to_string_lossy().into_owned();
     fs::create_dir(&disk).unwrap();
     mount(&["-t", "tmpfs", "disk", &disk_path]);
     fs::write(disk.join("film"), "").unwrap();
-    let output = bench
-        .docker
-        .ok(&["exec", "files", "ls", &format!("/host{disk_path}")]);
+    let output = bench.docker.ok(&["exec", "files", "ls", &format!("/host{disk_path}")]);
     nix::mount::umount(&disk).unwrap();
     assert_eq!(output, "film");
     assert_eq!(
-        bench
-            .docker
-            .ok(&["exec", "files", "ls", &format!("/host{disk_path}")]),
+        bench.docker.ok(&["exec", "files", "ls", &format!("/host{disk_path}")]),
         ""
     );
     bench.docker.ok(&["rm", "-f", "files"]);
@@ -94,10 +79,7 @@ fn later_host_mounts_propagate_into_bind_mount_of_root() {
         "true",
     ];
     bench.docker.ok(&run);
-    assert_eq!(
-        bench.docker.ok(&["inspect", "--format", format, "other"]),
-        "rprivate"
-    );
+    assert_eq!(bench.docker.ok(&["inspect", "--format", format, "other"]), "rprivate");
     bench.docker.ok(&["rm", "other"]);
     bench.finish();
 }

@@ -28,9 +28,7 @@ fn a_container_whose_storage_hangs_does_not_hang_its_clients() {
     let mount = format!("{}:/data", bench.scratch.join("disk").display());
     let write = "while true; do echo more >> /data/file; sleep 0.05; done";
     for name in ["stops", "returns"] {
-        docker.ok(&[
-            "run", "-d", "--name", name, "-v", &mount, "app", "sh", "-c", write,
-        ]);
+        docker.ok(&["run", "-d", "--name", name, "-v", &mount, "app", "sh", "-c", write]);
     }
     disk.freeze();
     let started = Instant::now();

@@ -124,10 +124,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
     let request_ok = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {
         let response = request_unix(&bench.engine.socket(), method, target, headers, body).unwrap();
         let text = response.text();
-        assert!(
-            response.status == 200 && !text.contains("error"),
-            "{target}: {text}"
-        );
+        assert!(response.status == 200 && !text.contains("error"), "{target}: {text}");
     };
     for placeholder in ["123", "{}", "MTIz", "e30="] {
         let headers = [("X-Registry-Auth", placeholder)];
@@ -142,12 +139,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
     }
     // Old clients send the credentials in the request body.
     for body in ["{}", r#"{"username":"","password":"","email":""}"#] {
-        request_ok(
-            "POST",
-            &format!("/images/{name}/push?tag=latest"),
-            &[],
-            body.as_bytes(),
-        );
+        request_ok("POST", &format!("/images/{name}/push?tag=latest"), &[], body.as_bytes());
     }
     let archive = bench.scratch.join("context.tar");
     let dir = bench.scratch.join("context");
@@ -155,10 +147,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
     fs::write(dir.join("Dockerfile"), "FROM app\nENV A=1\n").unwrap();
     let mut tar = Command::new("tar");
     run(tar.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."), TIMEOUT).ok();
-    let headers = [
-        ("X-Registry-Config", "123"),
-        ("Content-Type", "application/x-tar"),
-    ];
+    let headers = [("X-Registry-Config", "123"), ("Content-Type", "application/x-tar")];
     request_ok("POST", "/build", &headers, &fs::read(&archive).unwrap());
     drop(registry);
     bench.finish();
@@ -224,10 +213,7 @@ fn berth_cli_imports_from_url() {
     let url = serve(&bench.scratch.join("rootfs.tar"));
     let imported = crate::registry::run_berth(&bench, &["import", &url, "fetched:1"]);
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
-    assert_eq!(
-        bench.docker.ok(&["run", "--rm", "fetched:1", "echo", "ran"]),
-        "ran"
-    );
+    assert_eq!(bench.docker.ok(&["run", "--rm", "fetched:1", "echo", "ran"]), "ran");
     bench.finish();
 }
 
@@ -269,8 +255,7 @@ fn pulls_image_index_without_platform() {
     let name = format!("{}/team/app", registry.address());
     bench.docker.ok(&["tag", "app", &name]);
     bench.docker.ok(&["push", &name]);
-    let kind =
-        "application/vnd.docker.distribution.manifest.v2+json, application/vnd.oci.image.manifest.v1+json";
+    let kind = "application/vnd.docker.distribution.manifest.v2+json, application/vnd.oci.image.manifest.v1+json";
     let target = "/v2/team/app/manifests/latest";
     let manifest = request(registry.address(), "GET", target, &[("Accept", kind)], b"").unwrap();
     let text = manifest.text();

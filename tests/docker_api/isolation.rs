@@ -61,10 +61,7 @@ fn container_has_its_own_namespaces() {
             && bench
                 .engine
                 .differs("dockerd shares the cgroup namespace on cgroup v1 hosts");
-        assert!(
-            shared || !inside.contains(&*outside),
-            "{kind} is the host's: {inside}"
-        );
+        assert!(shared || !inside.contains(&*outside), "{kind} is the host's: {inside}");
     }
     // Without `--userns-remap` the container shares the host's user namespace.
     let users = std::fs::read_link("/proc/thread-self/ns/user").unwrap();
@@ -99,23 +96,18 @@ fn container_has_standard_mounts_and_devices() {
         ("/etc/hostname", ""),
     ] {
         // The fifth field is the mount point, the fourth may look like one.
-        let line = mounts
-            .lines()
-            .rfind(|line| line.split(' ').nth(4) == Some(target));
+        let line = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some(target));
         let line = line.unwrap_or_else(|| panic!("no mount at {target} in\n{mounts}"));
         assert!(line.contains(expected), "{expected} is missing in {line}");
     }
     let devices = sh(&bench, &[], "ls /dev");
     // Ignore `/dev/core`: it links to `/proc/kcore`, which not every kernel has.
-    let devices: Vec<&str> = devices
-        .split_whitespace()
-        .filter(|name| *name != "core")
-        .collect();
+    let devices: Vec<&str> = devices.split_whitespace().filter(|name| *name != "core").collect();
     assert_eq!(
         devices,
         [
-            "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "stderr", "stdin", "stdout",
-            "tty", "urandom", "zero"
+            "fd", "full", "mqueue", "null", "ptmx", "pts", "random", "shm", "stderr", "stdin", "stdout", "tty",
+            "urandom", "zero"
         ]
     );
     let denied = sh(
@@ -149,11 +141,7 @@ fn forbidden_syscalls_are_denied() {
         "/proc/self/status",
     ]);
     assert_eq!(unconfined.stdout, "Seccomp:\t0\n", "{}", unconfined.stderr);
-    let descriptors = sh(
-        &bench,
-        &[],
-        "ls /proc/self/fd | wc -l 2>/dev/null || ls /proc/self/fd",
-    );
+    let descriptors = sh(&bench, &[], "ls /proc/self/fd | wc -l 2>/dev/null || ls /proc/self/fd");
     assert!(!descriptors.contains('9'), "{descriptors}");
     bench.finish();
 }
@@ -172,12 +160,9 @@ fn memory_and_pids_limits_are_enforced() {
         "-c",
         "tail /dev/zero; exit 9",
     ]);
-    let oom = bench.docker.ok(&[
-        "inspect",
-        "--format",
-        "{{.State.OOMKilled}} {{.State.ExitCode}}",
-        "hog",
-    ]);
+    let oom = bench
+        .docker
+        .ok(&["inspect", "--format", "{{.State.OOMKilled}} {{.State.ExitCode}}", "hog"]);
     assert!(oom.starts_with("true "), "{oom} {}", killed.stderr);
     let pids_limited = bench.docker.run(&[
         "run",
@@ -204,11 +189,7 @@ fn memory_and_pids_limits_are_enforced() {
 #[test]
 fn none_host_and_bridge_network_modes_work() {
     let bench = TestBench::new();
-    let none = sh(
-        &bench,
-        &["--network", "none"],
-        "ls /sys/class/net; cat /proc/net/dev",
-    );
+    let none = sh(&bench, &["--network", "none"], "ls /sys/class/net; cat /proc/net/dev");
     assert!(none.contains("lo") && !none.contains("eth0"), "{none}");
     let host = sh(
         &bench,
@@ -233,10 +214,7 @@ fn store_is_reachable_only_via_host_network_or_public_address() {
     let docker = hosts.docker(0).remove(0);
     let script = "for at in 127.0.0.1:2379 192.0.2.1:2379 192.0.2.1:4001; do \
                   wget -q -O /dev/null http://$at/v2/keys/ && echo $at; done; true";
-    for (network, expected) in [
-        ("bridge", "192.0.2.1:4001"),
-        ("host", "127.0.0.1:2379\n192.0.2.1:4001"),
-    ] {
+    for (network, expected) in [("bridge", "192.0.2.1:4001"), ("host", "127.0.0.1:2379\n192.0.2.1:4001")] {
         let reached = docker.ok(&["run", "--rm", "--network", network, "app", "sh", "-c", script]);
         assert_eq!(reached, expected, "{network}");
     }

@@ -43,13 +43,9 @@ fn symlinked_mount_points_in_image_cannot_escape() {
         .arg(".")
         .status();
     assert!(packed.unwrap().success());
-    bench.docker.ok(&[
-        "import",
-        "-c",
-        "VOLUME /vol/deep",
-        &tar.to_string_lossy(),
-        "links",
-    ]);
+    bench
+        .docker
+        .ok(&["import", "-c", "VOLUME /vol/deep", &tar.to_string_lossy(), "links"]);
     for flags in [
         &["run", "--rm"][..],
         &["run", "--rm", "-w", "/there/new"],
@@ -60,9 +56,7 @@ fn symlinked_mount_points_in_image_cannot_escape() {
     ] {
         // The run may fail or resolve the link inside the container. Either is fine as long as the host
         // directory is untouched.
-        bench
-            .docker
-            .run(&[flags, &["links", "/bin/sh", "-c", "true"]].concat());
+        bench.docker.run(&[flags, &["links", "/bin/sh", "-c", "true"]].concat());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "{flags:?}");
     }
     bench.docker.ok(&["rmi", "links"]);
@@ -153,10 +147,7 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
             "(echo x > /proc/sys/kernel/core_pattern) 2>/dev/null || echo refused",
             "refused",
         ),
-        (
-            "(echo b > /proc/sysrq-trigger) 2>/dev/null || echo refused",
-            "refused",
-        ),
+        ("(echo b > /proc/sysrq-trigger) 2>/dev/null || echo refused", "refused"),
         (
             "cat /proc/keys /proc/timer_list /proc/kcore 2>/dev/null | head -c 1; echo",
             "",
@@ -166,10 +157,7 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
             "",
         ),
         // The cgroup `release_agent` escape, and cgroup writes in general.
-        (
-            "(mkdir /sys/fs/cgroup/new) 2>/dev/null || echo refused",
-            "refused",
-        ),
+        ("(mkdir /sys/fs/cgroup/new) 2>/dev/null || echo refused", "refused"),
         (
             "(mount -t cgroup -o memory none /tmp) 2>/dev/null || echo refused",
             "refused",

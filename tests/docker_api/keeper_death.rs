@@ -24,12 +24,7 @@ fn start_all(bench: &TestBench) -> Vec<u32> {
         ("deaf", &[], "trap '' TERM HUP; while true; do sleep 0.1; done"),
         ("many", &[], "sleep 1000 & sleep 1000 & wait"),
     ] {
-        let line = [
-            &["run", "-d", "--name", name],
-            flags,
-            &["app", "sh", "-c", command],
-        ]
-        .concat();
+        let line = [&["run", "-d", "--name", name], flags, &["app", "sh", "-c", command]].concat();
         bench.docker.ok(&line);
     }
     bench.docker.ok(&["pause", "frozen"]);
@@ -56,8 +51,7 @@ fn assert_all_exited(bench: &TestBench, processes: &[u32]) {
         (rows.lines().count() == 5 && rows.lines().all(exited)).then_some(rows)
     });
     assert!(!rows.contains("brief"), "{rows}");
-    let state =
-        "{{.State.Running}} {{.State.Paused}} {{.State.Pid}} {{.State.ExitCode}} {{.State.OOMKilled}}";
+    let state = "{{.State.Running}} {{.State.Paused}} {{.State.Pid}} {{.State.ExitCode}} {{.State.OOMKilled}}";
     let names = ["plain", "frozen", "terminal", "deaf", "many"];
     for name in names {
         assert_eq!(
@@ -83,9 +77,7 @@ fn killing_keeper_stops_all_containers_without_leaks() {
         return;
     }
     let mut bench = TestBench::new();
-    bench
-        .docker
-        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
     let before = until("the first container to be gone", TIMEOUT, || {
         let before = host(&bench);
@@ -157,12 +149,9 @@ fn acknowledged_start_survives_engine_and_keeper_crash() {
         kill(keeper, Signal::SIGKILL).unwrap();
         bench.engine.restart();
         let state = |name: &str| {
-            bench.docker.ok(&[
-                "inspect",
-                "--format",
-                "{{.State.Status}} {{.State.ExitCode}}",
-                name,
-            ])
+            bench
+                .docker
+                .ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name])
         };
         until("the restart=always container to run", TIMEOUT, || {
             (state(&names[0]) == "running 0").then_some(())

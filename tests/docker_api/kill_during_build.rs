@@ -43,17 +43,12 @@ fn build_recovers_from_engine_kill_at_every_step() {
         });
         // Vary how far into the step the kill lands.
         let kill_time = Instant::now() + Duration::from_millis(7 * (round as u64 % 5));
-        until("the kill time", TIMEOUT, || {
-            (Instant::now() >= kill_time).then_some(())
-        });
+        until("the kill time", TIMEOUT, || (Instant::now() >= kill_time).then_some(()));
         bench.engine.kill();
         build.wait(TIMEOUT);
         bench.engine.restart();
         let first = bench.docker.ok(&["build", "-t", "whole", &path]);
-        assert!(
-            first.contains("Successfully built"),
-            "killed in step {step}: {first}"
-        );
+        assert!(first.contains("Successfully built"), "killed in step {step}: {first}");
         let script = "tail -n 1 /last; cat /done; ls -d /www 2> /dev/null; ls /d";
         let output = bench.docker.ok(&["run", "--rm", "whole", "sh", "-c", script]);
         assert_eq!(output, "20000\nyes\nnumbers", "killed in step {step}");
@@ -62,11 +57,7 @@ fn build_recovers_from_engine_kill_at_every_step() {
             !again.contains("Running in"),
             "killed in step {step}, and not cached: {again}"
         );
-        let id = |name| {
-            bench
-                .docker
-                .ok(&["image", "inspect", "--format", "{{.Id}}", name])
-        };
+        let id = |name| bench.docker.ok(&["image", "inspect", "--format", "{{.Id}}", name]);
         assert_eq!(id("whole"), id("again"), "killed in step {step}");
     }
     let pruned = bench.docker.ok(&["builder", "prune", "-f"]);

@@ -138,11 +138,10 @@ impl StartObserver {
                 self.process = new.map(|pid| Path::new("/proc").join(pid));
                 self.process.is_some()
             }
-            StartStep::RootEntered => {
-                fs::metadata(self.proc_path("root/")).is_ok_and(|root| root.dev() != self.root)
+            StartStep::RootEntered => fs::metadata(self.proc_path("root/")).is_ok_and(|root| root.dev() != self.root),
+            StartStep::SeccompLoaded => {
+                fs::read_to_string(self.proc_path("status")).is_ok_and(|status| status.contains("\nSeccomp:\t2"))
             }
-            StartStep::SeccompLoaded => fs::read_to_string(self.proc_path("status"))
-                .is_ok_and(|status| status.contains("\nSeccomp:\t2")),
             StartStep::CommandRunning => {
                 fs::read(self.proc_path("cmdline")).is_ok_and(|cmdline| cmdline.starts_with(b"sleep"))
             }
@@ -151,10 +150,7 @@ impl StartObserver {
     }
 
     fn proc_path(&self, name: &str) -> PathBuf {
-        self.process
-            .as_deref()
-            .unwrap_or(Path::new("/nowhere"))
-            .join(name)
+        self.process.as_deref().unwrap_or(Path::new("/nowhere")).join(name)
     }
 
     /// Advances to the latest completed step and returns it.
@@ -173,14 +169,7 @@ impl StartObserver {
 }
 
 /// Starts a container, kills the engine `delay` after `step`, and returns the step that the start reached.
-fn kill_at(
-    bench: &mut TestBench,
-    api: &Api,
-    keeper: Pid,
-    round: usize,
-    step: StartStep,
-    delay: Duration,
-) -> StartStep {
+fn kill_at(bench: &mut TestBench, api: &Api, keeper: Pid, round: usize, step: StartStep, delay: Duration) -> StartStep {
     let name = format!("start{round}");
     let config = r#"{"Image":"app","Cmd":["sleep","1000"],"ExposedPorts":{"80/tcp":{}},
         "HostConfig":{"PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}}}"#;
@@ -258,9 +247,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
         .ok(&["run", "-d", "--name", "beside", "app", "sleep", "2000"]);
     let keeper = keeper_pid(&bench, "beside");
     // Warm up with one uninterrupted start, so that lazily created resources are part of the baseline.
-    bench
-        .docker
-        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
     let before = until("the warm-up container to be removed", TIMEOUT, || {
         let before = host(&bench);
@@ -284,14 +271,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
             // A step too short to observe may still be hit by a delayed kill aimed at the previous step.
             let target_previous = attempt >= rounds && attempt % 2 == 1;
             let target = StartStep::ALL[index.saturating_sub(usize::from(target_previous))];
-            let at = kill_at(
-                &mut bench,
-                &api,
-                keeper,
-                round,
-                target,
-                Duration::from_nanos(delay),
-            );
+            let at = kill_at(&mut bench, &api, keeper, round, target, Duration::from_nanos(delay));
             *reached.entry(at).or_insert(0) += 1;
             round += 1;
         }
@@ -304,11 +284,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
         );
     }
     wait_for_baseline(&before, || host(&bench));
-    assert_eq!(
-        keeper_pid(&bench, "beside"),
-        keeper,
-        "the keeper outlives all engines"
-    );
+    assert_eq!(keeper_pid(&bench, "beside"), keeper, "the keeper outlives all engines");
     bench.docker.ok(&["rm", "-f", "beside"]);
     bench.finish();
 }

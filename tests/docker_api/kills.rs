@@ -70,9 +70,7 @@ impl Api {
 
     /// Inspects a container. Returns `None` if it does not exist.
     fn inspect(&self, name: &str) -> Option<Value> {
-        let response = self
-            .request("GET", &format!("/containers/{name}/json"), "")
-            .unwrap();
+        let response = self.request("GET", &format!("/containers/{name}/json"), "").unwrap();
         match response.status {
             200 => Some(response.json()),
             404 => None,
@@ -188,10 +186,7 @@ fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: Life
         LifecycleStep::Executed => &["running", "exited"],
         LifecycleStep::Stopped | LifecycleStep::Removed => &["exited"],
     };
-    assert!(
-        allowed.contains(&status),
-        "{name} was {reached:?} and is now {state}"
-    );
+    assert!(allowed.contains(&status), "{name} was {reached:?} and is now {state}");
     match status {
         "running" => {
             let pid = state["Pid"].as_u64().unwrap();
@@ -215,9 +210,7 @@ fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: Life
 pub(crate) fn wait_for_cgroup_removal(bench: &TestBench, id: &str) {
     until("an exited container to have no cgroup", TIMEOUT, || {
         let left = bench.engine.leftovers().0;
-        let held = left
-            .iter()
-            .any(|line| line.starts_with("cgroup") && line.contains(id));
+        let held = left.iter().any(|line| line.starts_with("cgroup") && line.contains(id));
         (!held).then_some(())
     });
 }
@@ -226,15 +219,9 @@ pub(crate) fn wait_for_cgroup_removal(bench: &TestBench, id: &str) {
 pub(crate) fn keeper_pid(bench: &TestBench, container: &str) -> Pid {
     let pid = bench.docker.inspect(container, "/State/Pid");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let parent = status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:\t"))
-        .unwrap();
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let cmdline = std::fs::read(format!("/proc/{parent}/cmdline")).unwrap();
-    assert_eq!(
-        cmdline, b"berth-keeper\x00__keeper\x00",
-        "the parent of {container}"
-    );
+    assert_eq!(cmdline, b"berth-keeper\x00__keeper\x00", "the parent of {container}");
     Pid::from_raw(parent.parse().unwrap())
 }
 
@@ -248,11 +235,7 @@ fn list_dir(dir: &Path) -> Vec<String> {
 /// Asserts that the log counts up from 1 with no gaps or duplicates.
 fn assert_log_complete(log: &str, name: &str) {
     for (index, line) in log.lines().enumerate() {
-        assert_eq!(
-            line,
-            (index + 1).to_string(),
-            "a line of {name} is lost or duplicated"
-        );
+        assert_eq!(line, (index + 1).to_string(), "a line of {name} is lost or duplicated");
     }
 }
 
@@ -305,11 +288,8 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
         let reached = std::thread::scope(|scope| {
             let (step_tx, step_rx) = std::sync::mpsc::channel();
             let (api, long) = (&api, &long);
-            let client = scope.spawn(move || {
-                run_lifecycle(api, long, |step| {
-                    step_tx.send(step).expect("the receiver is alive")
-                })
-            });
+            let client = scope
+                .spawn(move || run_lifecycle(api, long, |step| step_tx.send(step).expect("the receiver is alive")));
             while step_rx.recv_timeout(TIMEOUT).expect("the step begins") != LifecycleStep::ALL[index] {}
             let due = Instant::now() + pause;
             while Instant::now() < due {
@@ -330,15 +310,9 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
     println!("kills by last acknowledged step: {kills_by_step:?}");
     assert_counter_survived(&bench);
     // Container directories are deleted asynchronously.
-    until(
-        "the directories of removed containers to be deleted",
-        TIMEOUT,
-        || {
-            list_dir(&bench.data_dir().join("containers"))
-                .is_empty()
-                .then_some(())
-        },
-    );
+    until("the directories of removed containers to be deleted", TIMEOUT, || {
+        list_dir(&bench.data_dir().join("containers")).is_empty().then_some(())
+    });
     bench.finish();
 }
 
@@ -403,19 +377,10 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
         let state = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         (state.is_empty() || state.contains("State:\tZ")).then_some(())
     });
-    until(
-        "the restart policy to restart the other container",
-        TIMEOUT,
-        || {
-            let state = docker.ok(&[
-                "inspect",
-                "--format",
-                "{{.State.Status}} {{.RestartCount}}",
-                "again",
-            ]);
-            (state == "running 1").then_some(())
-        },
-    );
+    until("the restart policy to restart the other container", TIMEOUT, || {
+        let state = docker.ok(&["inspect", "--format", "{{.State.Status}} {{.RestartCount}}", "again"]);
+        (state == "running 1").then_some(())
+    });
     assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "on"]), "on");
     docker.ok(&["start", "plain"]);
     let second = keeper_pid(&bench, "plain");
@@ -424,12 +389,7 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
     bench.engine.kill();
     kill(second, Signal::SIGKILL).unwrap();
     bench.engine.restart();
-    let state = docker.ok(&[
-        "inspect",
-        "--format",
-        "{{.State.Status}} {{.State.ExitCode}}",
-        "plain",
-    ]);
+    let state = docker.ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", "plain"]);
     assert_eq!(state, "exited 255");
     until("the new engine to restart the other container", TIMEOUT, || {
         let state = docker.ok(&["inspect", "--format", "{{.State.Status}}", "again"]);

@@ -49,9 +49,7 @@ fn link_adds_hosts_entry_and_environment_variables() {
         let address = bench.address("db");
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
         assert!(
-            hosts
-                .lines()
-                .any(|line| line == format!("{address}\tmy-db data db")),
+            hosts.lines().any(|line| line == format!("{address}\tmy-db data db")),
             "{hosts}"
         );
         assert_link_variables(bench, &address);
@@ -60,14 +58,7 @@ fn link_adds_hosts_entry_and_environment_variables() {
             docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]),
             "[/db:/web/my-db]"
         );
-        let names = docker.ok(&[
-            "ps",
-            "--filter",
-            "name=db",
-            "--no-trunc",
-            "--format",
-            "{{.Names}}",
-        ]);
+        let names = docker.ok(&["ps", "--filter", "name=db", "--no-trunc", "--format", "{{.Names}}"]);
         assert!(names.contains("web/my-db"), "{names}");
         assert_link_follows_restart(bench, &address);
     });
@@ -82,10 +73,7 @@ fn fetch(docker: &DockerCli, name: &str) -> CommandOutput {
 fn assert_link_variables(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
     let environment = docker.ok(&["exec", "web", "sh", "-c", "tr '\\0' '\\n' < /proc/1/environ"]);
-    let mut link_variables: Vec<&str> = environment
-        .lines()
-        .filter(|line| line.starts_with("MY_DB_"))
-        .collect();
+    let mut link_variables: Vec<&str> = environment.lines().filter(|line| line.starts_with("MY_DB_")).collect();
     // The position of the user's variable among the link variables is unspecified.
     link_variables.sort_unstable_by_key(|line| !line.contains("SECRET2"));
     assert_eq!(
@@ -120,20 +108,12 @@ fn assert_link_follows_restart(bench: &TestBench, address: &str) {
     assert_ne!(*address, second);
     until("the new address in the hosts file", TIMEOUT, || {
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
-        (hosts.contains(&format!("{second}\tmy-db")) && !hosts.contains(&format!("{address}\t")))
-            .then_some(())
+        (hosts.contains(&format!("{second}\tmy-db")) && !hosts.contains(&format!("{address}\t"))).then_some(())
     });
     assert!(fetch(docker, "db").stdout.contains("hello"));
     docker.ok(&["rm", "--link", "/web/my-db"]);
-    assert_eq!(
-        docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]),
-        "[]"
-    );
-    assert_eq!(
-        docker.ok(&["ps", "-q"]).lines().count(),
-        2,
-        "both are still there"
-    );
+    assert_eq!(docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]), "[]");
+    assert_eq!(docker.ok(&["ps", "-q"]).lines().count(), 2, "both are still there");
 }
 
 #[test]
@@ -156,10 +136,7 @@ fn a_link_needs_a_running_container() {
     );
     docker.ok(&["start", "db"]);
     docker.ok(&["start", "-a", "web"]);
-    refused(
-        &["run", "--network", "host", "--link", "db", "app", "true"],
-        "links",
-    );
+    refused(&["run", "--network", "host", "--link", "db", "app", "true"], "links");
     bench.finish();
 }
 
@@ -224,13 +201,7 @@ fn link_in_user_defined_network_is_a_private_alias() {
             ])
             .stdout
     };
-    until("the alias", TIMEOUT, || {
-        fetch("web").contains("hello").then_some(())
-    });
-    assert_eq!(
-        fetch("other"),
-        "",
-        "the alias is private to the linking container"
-    );
+    until("the alias", TIMEOUT, || fetch("web").contains("hello").then_some(()));
+    assert_eq!(fetch("other"), "", "the alias is private to the linking container");
     bench.finish();
 }

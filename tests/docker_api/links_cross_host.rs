@@ -23,9 +23,7 @@ impl ThreeHostFixture {
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, 3);
         let listen = format!("{}:2379", lan.address(0));
-        let store = lan.on_host(0, || {
-            Store::start_at(&berth(), &scratch.join("store"), &listen, &[])
-        });
+        let store = lan.on_host(0, || Store::start_at(&berth(), &scratch.join("store"), &listen, &[]));
         let engines: Vec<TestBench> = std::thread::scope(|scope| {
             let start = |host: u8| {
                 let (lan, store) = (&lan, &store);
@@ -50,17 +48,7 @@ impl ThreeHostFixture {
     /// Runs the service on a host. It responds with `reply`.
     fn serve(&self, host: usize, reply: &str) {
         let script = format!("echo {reply} >/www/who; exec httpd -f -p 6379 -h /www");
-        let args = [
-            "run",
-            "-d",
-            "--name",
-            "redis",
-            "-p",
-            "7000:6379",
-            "app",
-            "sh",
-            "-c",
-        ];
+        let args = ["run", "-d", "--name", "redis", "-p", "7000:6379", "app", "sh", "-c"];
         self.engines[host].docker.ok(&[&args[..], &[&script]].concat());
     }
 
@@ -95,9 +83,7 @@ impl Drop for ThreeHostFixture {
 
 /// Fetches `http://db:6379/who` from inside the container.
 fn fetch_via_link(app: &TestBench, container: &str) -> CommandOutput {
-    let args = [
-        "exec", container, "busybox", "timeout", "20", "wget", "-q", "-O", "-",
-    ];
+    let args = ["exec", container, "busybox", "timeout", "20", "wget", "-q", "-O", "-"];
     app.docker.run(&[&args[..], &["http://db:6379/who"]].concat())
 }
 
@@ -144,10 +130,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     ]);
     assert_eq!(fetch_via_link(app, "near").ok(), "here");
     let hosts = app.docker.ok(&["exec", "near", "cat", "/etc/hosts"]);
-    assert!(
-        hosts.contains(&format!("{}\tdb", app.address("redis"))),
-        "{hosts}"
-    );
+    assert!(hosts.contains(&format!("{}\tdb", app.address("redis"))), "{hosts}");
     fixture.finish();
 }
 

@@ -111,9 +111,7 @@ fn log_burst_reaches_syslog_across_engine_crash() {
         "--log-opt",
         &address,
     ];
-    bench
-        .docker
-        .ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
+    bench.docker.ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
     let number = || {
         recv_line(&socket)
             .trim_end()
@@ -146,16 +144,7 @@ fn follow_survives_rotation_of_a_single_log_file() {
     let script = "until test -e /heard/0; do sleep 0.1; done; for n in $(seq 1 300); do echo $n; \
         test $((n % 10)) = 0 && until test -e /heard/$n; do sleep 0.01; done; done";
     let mount = format!("{}:/heard", ack_dir.display());
-    let flags = [
-        "run",
-        "-d",
-        "--name",
-        "box",
-        "--log-opt",
-        "max-size=1k",
-        "-v",
-        &mount,
-    ];
+    let flags = ["run", "-d", "--name", "box", "--log-opt", "max-size=1k", "-v", &mount];
     docker.ok(&[&flags[..], &["app", "sh", "-c", script]].concat());
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();

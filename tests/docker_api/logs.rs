@@ -83,16 +83,7 @@ fn logs_rotate_at_the_size_limit() {
         );
         let left = numbers(&docker.ok(&["logs", "alone"]));
         assert!(left.len() < 30 && left.last() == Some(&100), "{left:?}");
-        docker.ok(&[
-            "run",
-            "--name",
-            "local",
-            "--log-driver",
-            "local",
-            "app",
-            "echo",
-            "kept",
-        ]);
+        docker.ok(&["run", "--name", "local", "--log-driver", "local", "app", "echo", "kept"]);
         assert_eq!(docker.ok(&["logs", "local"]), "kept");
         docker.ok(&["rm", "box", "alone", "local"]);
     });
@@ -192,16 +183,7 @@ fn log_drivers_and_options_are_validated() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         assert_eq!(
-            docker.ok(&[
-                "run",
-                "--name",
-                "none",
-                "--log-driver",
-                "none",
-                "app",
-                "echo",
-                "hi"
-            ]),
+            docker.ok(&["run", "--name", "none", "--log-driver", "none", "app", "echo", "hi"]),
             "hi"
         );
         let refused = docker.run(&["logs", "none"]);
@@ -233,10 +215,7 @@ fn log_drivers_and_options_are_validated() {
             &["--log-opt", "foo=1"],
             "unknown log opt 'foo' for json-file log driver",
         );
-        if !bench
-            .engine
-            .differs("dockerd has more log drivers, and compresses")
-        {
+        if !bench.engine.differs("dockerd has more log drivers, and compresses") {
             refused(&["--log-driver", "gelf"], "plugin \"gelf\" not found");
             // dockerd validates these options only when the container starts.
             refused(&["--log-opt", "max-size=x"], "max-size=x");

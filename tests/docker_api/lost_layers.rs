@@ -37,10 +37,7 @@ fn missing_layer_failure(bench: &TestBench, layer: &str) {
         );
     }
     let format = "{{.State.Status}} {{.State.ExitCode}}";
-    assert_eq!(
-        bench.docker.ok(&["inspect", "--format", format, "made"]),
-        "created 128"
-    );
+    assert_eq!(bench.docker.ok(&["inspect", "--format", format, "made"]), "created 128");
     assert_eq!(bench.docker.ok(&["logs", "ended"]), "written");
     let images = bench.docker.ok(&["images", "--format", "{{.Repository}}"]);
     assert!(images.lines().any(|name| name == "app"), "{images}");
@@ -67,13 +64,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     for name in ["stays", "goes"] {
         docker.ok(&["run", "-d", "--name", name, "app", "sleep", "1000"]);
     }
-    let digest = docker.ok(&[
-        "image",
-        "inspect",
-        "--format",
-        "{{index .RootFS.Layers 0}}",
-        "app",
-    ]);
+    let digest = docker.ok(&["image", "inspect", "--format", "{{index .RootFS.Layers 0}}", "app"]);
     let layers = bench.scratch.join("engine").join("images").join("layers");
     let layer = layers.join(&digest["sha256:".len()..]);
     let backup = bench.scratch.join("aside");
@@ -84,25 +75,13 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     // Running containers have lost their files. These commands may fail, but the engine must keep managing
     // the containers.
     docker.run(&["exec", "stays", "true"]);
-    docker.run(&[
-        "export",
-        "-o",
-        &bench.scratch.join("rest").to_string_lossy(),
-        "stays",
-    ]);
+    docker.run(&["export", "-o", &bench.scratch.join("rest").to_string_lossy(), "stays"]);
     docker.run(&["commit", "stays"]);
     docker.ok(&["rm", "-f", "goes"]);
     bench.engine.kill();
     bench.engine.restart();
     missing_layer_failure(&bench, &digest);
-    let state = || {
-        docker.ok(&[
-            "inspect",
-            "--format",
-            "{{.State.Status}} {{.State.ExitCode}}",
-            "stays",
-        ])
-    };
+    let state = || docker.ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", "stays"]);
     assert_eq!(state(), "running 0");
     assert!(docker.ok(&["top", "stays"]).contains("sleep 1000"));
     docker.ok(&["stop", "-t", "0", "stays"]);

@@ -14,9 +14,7 @@ fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
 }
 
 fn assert_run_fails(bench: &TestBench, flags: &[&str], expected: &str) {
-    let finished = bench
-        .docker
-        .run(&[&["run", "--rm"], flags, &["app", "true"]].concat());
+    let finished = bench.docker.run(&[&["run", "--rm"], flags, &["app", "true"]].concat());
     assert_ne!(finished.code, 0, "{flags:?}");
     assert!(
         finished.stderr.contains(expected),
@@ -44,22 +42,10 @@ fn host_namespace(kind: &str) -> String {
 #[test]
 fn host_namespaces_can_be_shared() {
     let bench = TestBench::new();
-    assert_eq!(
-        namespace(&bench, &["--pid", "host"], "pid"),
-        host_namespace("pid")
-    );
-    assert_eq!(
-        namespace(&bench, &["--ipc", "host"], "ipc"),
-        host_namespace("ipc")
-    );
-    assert_eq!(
-        namespace(&bench, &["--uts", "host"], "uts"),
-        host_namespace("uts")
-    );
-    assert_eq!(
-        namespace(&bench, &["--userns", "host"], "user"),
-        host_namespace("user")
-    );
+    assert_eq!(namespace(&bench, &["--pid", "host"], "pid"), host_namespace("pid"));
+    assert_eq!(namespace(&bench, &["--ipc", "host"], "ipc"), host_namespace("ipc"));
+    assert_eq!(namespace(&bench, &["--uts", "host"], "uts"), host_namespace("uts"));
+    assert_eq!(namespace(&bench, &["--userns", "host"], "user"), host_namespace("user"));
     for (flags, kind) in [
         (["--pid", "host"], "ipc"),
         (["--ipc", "host"], "pid"),
@@ -111,28 +97,16 @@ fn another_containers_namespaces_can_be_joined() {
             let line = docker.ok(&["exec", "one", "ls", "-l", &format!("/proc/self/ns/{kind}")]);
             line.rsplit(' ').next().unwrap().to_owned()
         };
-        assert_eq!(
-            namespace(bench, &["--network", "container:one"], "net"),
-            inside("net")
-        );
-        assert_eq!(
-            namespace(bench, &["--pid", "container:one"], "pid"),
-            inside("pid")
-        );
-        assert_eq!(
-            namespace(bench, &["--ipc", "container:one"], "ipc"),
-            inside("ipc")
-        );
+        assert_eq!(namespace(bench, &["--network", "container:one"], "net"), inside("net"));
+        assert_eq!(namespace(bench, &["--pid", "container:one"], "pid"), inside("pid"));
+        assert_eq!(namespace(bench, &["--ipc", "container:one"], "ipc"), inside("ipc"));
         assert!(sh(bench, &["--pid", "container:one"], "ps").contains("sleep 1234"));
         // `/proc` shows only the joined container's processes.
         assert_eq!(
             sh(bench, &["--pid", "container:one"], "cat /proc/1/cmdline"),
             SLEEP_CMDLINE
         );
-        assert_eq!(
-            sh(bench, &["--ipc", "container:one"], "cat /dev/shm/note"),
-            "shared"
-        );
+        assert_eq!(sh(bench, &["--ipc", "container:one"], "cat /dev/shm/note"), "shared");
         let network = sh(
             bench,
             &["--network", "container:one"],
@@ -158,10 +132,7 @@ fn another_containers_namespaces_can_be_joined() {
             "77",
         ]);
         let output = docker.ok(&["exec", "two", "ps"]);
-        assert!(
-            output.contains("sleep 1234") && output.contains("sleep 77"),
-            "{output}"
-        );
+        assert!(output.contains("sleep 1234") && output.contains("sleep 77"), "{output}");
         docker.ok(&["rm", "-f", "two", "one"]);
     });
 }
@@ -195,11 +166,7 @@ fn pid_namespace_can_be_joined_with_userns() {
     }
     for kind in ["mnt", "uts", "ipc", "cgroup"] {
         assert_ne!(namespace(&bench, &JOIN_FLAGS, kind), inside(kind), "{kind}");
-        assert_ne!(
-            namespace(&bench, &JOIN_FLAGS, kind),
-            host_namespace(kind),
-            "{kind}"
-        );
+        assert_ne!(namespace(&bench, &JOIN_FLAGS, kind), host_namespace(kind), "{kind}");
     }
     assert_eq!(sh(&bench, &JOIN_FLAGS, "cat /proc/1/cmdline"), SLEEP_CMDLINE);
     let shown = sh(
@@ -211,16 +178,10 @@ fn pid_namespace_can_be_joined_with_userns() {
     let line = ["run", "-d", "--name", "two"];
     docker.ok(&[&line[..], &JOIN_FLAGS, &["app", "sleep", "77"]].concat());
     let output = docker.ok(&["exec", "two", "ps"]);
-    assert!(
-        output.contains("sleep 1234") && output.contains("sleep 77"),
-        "{output}"
-    );
+    assert!(output.contains("sleep 1234") && output.contains("sleep 77"), "{output}");
     let pid = docker.inspect("two", "/State/Pid");
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    assert!(
-        status.contains("Uid:\t1000000\t1000000\t1000000\t1000000"),
-        "{status}"
-    );
+    assert!(status.contains("Uid:\t1000000\t1000000\t1000000\t1000000"), "{status}");
     // Killing PID 1 kills every other process in the PID namespace.
     docker.ok(&["kill", "one"]);
     assert_eq!(docker.ok(&["wait", "two"]), "137");
@@ -257,10 +218,7 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
         for expected in ["Max open files 1234 2345", "Max processes 1 1"] {
             let normalize = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
             let mut lines = output.lines().map(normalize);
-            assert!(
-                lines.any(|line| line.starts_with(expected)),
-                "{expected}: {output}"
-            );
+            assert!(lines.any(|line| line.starts_with(expected)), "{expected}: {output}");
         }
     }
     bench.docker.ok(&["rm", "-f", "one"]);
@@ -285,9 +243,7 @@ fn pid_join_is_rejected_when_target_has_mounted_over_proc() {
         let line = ["run", "-d", "--name", &name, "--cap-add", "SYS_ADMIN"];
         let more = ["--security-opt", "seccomp=unconfined", "-v", "/proc:/host", "app"];
         let script = format!("{script} && echo done; exec sleep 1000");
-        bench
-            .docker
-            .ok(&[&line[..], &more, &["sh", "-c", &script]].concat());
+        bench.docker.ok(&[&line[..], &more, &["sh", "-c", &script]].concat());
         until("its mount", Duration::from_secs(30), || {
             (bench.docker.ok(&["logs", &name]) == "done").then_some(())
         });
@@ -302,16 +258,8 @@ fn pid_join_is_rejected_when_target_has_mounted_over_proc() {
 fn invalid_namespace_joins_are_reported() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    assert_run_fails(
-        &bench,
-        &["--network", "container:nobody"],
-        "No such container: nobody",
-    );
-    assert_run_fails(
-        &bench,
-        &["--pid", "container:nobody"],
-        "No such container: nobody",
-    );
+    assert_run_fails(&bench, &["--network", "container:nobody"], "No such container: nobody");
+    assert_run_fails(&bench, &["--pid", "container:nobody"], "No such container: nobody");
     docker.ok(&["create", "--name", "still", "app", "sleep", "1000"]);
     assert_run_fails(
         &bench,
@@ -329,11 +277,7 @@ fn invalid_namespace_joins_are_reported() {
         "0"
     );
     assert_eq!(
-        sh(
-            &bench,
-            &["--ipc", "private"],
-            "grep -c /dev/shm /proc/mounts; true"
-        ),
+        sh(&bench, &["--ipc", "private"], "grep -c /dev/shm /proc/mounts; true"),
         "1"
     );
     docker.ok(&["rm", "-f", "still"]);

@@ -46,20 +46,14 @@ pub(crate) fn run_web_server(docker: &DockerCli, name: &str, args: &[&str]) {
 
 /// Runs a container that only sleeps.
 pub(crate) fn run_idle(docker: &DockerCli, name: &str, args: &[&str]) {
-    let run = [
-        &["run", "-d", "--name", name][..],
-        args,
-        &["app", "sleep", "1000"],
-    ];
+    let run = [&["run", "-d", "--name", name][..], args, &["app", "sleep", "1000"]];
     docker.ok(&run.concat());
 }
 
 pub(crate) fn fetch(docker: &DockerCli, from: &str, host: &str) -> String {
     let url = format!("http://{host}/index.html");
     docker
-        .run(&[
-            "exec", from, "busybox", "timeout", "2", "wget", "-q", "-O", "-", &url,
-        ])
+        .run(&["exec", from, "busybox", "timeout", "2", "wget", "-q", "-O", "-", &url])
         .stdout
 }
 
@@ -134,11 +128,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
             "is not connected to network one",
         );
         docker.ok(&["network", "rm", "one"]);
-        assert_fails(
-            docker,
-            &["network", "connect", "one", "web"],
-            "network one not found",
-        );
+        assert_fails(docker, &["network", "connect", "one", "web"], "network one not found");
         // Both network attachments survive a container restart.
         docker.ok(&["restart", "-t", "0", "old"]);
         wait_until_reachable(docker, "old", "web");
@@ -206,16 +196,7 @@ fn invalid_network_operations_fail_with_specific_errors() {
             "network nothing not found",
         ),
         (
-            &[
-                "run",
-                "--rm",
-                "--network",
-                "front",
-                "--ip",
-                "10.1.2.3",
-                "app",
-                "true",
-            ],
+            &["run", "--rm", "--network", "front", "--ip", "10.1.2.3", "app", "true"],
             "does not belong to any of this network's subnets",
         ),
         (
@@ -252,18 +233,10 @@ fn invalid_connects_involving_builtin_networks_are_rejected() {
             "network-scoped alias is supported only for containers in user defined networks",
         ),
     ] {
-        assert_fails(
-            docker,
-            &["network", "connect", flag, value, "bridge", "mover"],
-            message,
-        );
+        assert_fails(docker, &["network", "connect", flag, value, "bridge", "mover"], message);
     }
     run_idle(docker, "cc", &["--network", "none"]);
-    assert_fails(
-        docker,
-        &["network", "connect", "front", "cc"],
-        "cannot be connected to",
-    );
+    assert_fails(docker, &["network", "connect", "front", "cc"], "cannot be connected to");
     bench.finish();
 }
 
@@ -303,26 +276,15 @@ fn ipam_options_and_static_addresses_are_honoured() {
     let mac = "02:42:0a:0b:0c:0d";
     assert_eq!(run("ca", &["--mac-address", mac]).code, 0);
     assert_eq!(address("ca"), format!("{} {mac}", subnet_address(&subnet, 16)));
-    assert!(
-        docker
-            .ok(&["exec", "ca", "ip", "link", "show", "eth0"])
-            .contains(mac)
-    );
+    assert!(docker.ok(&["exec", "ca", "ip", "link", "show", "eth0"]).contains(mac));
     assert_eq!(run("cb", &["--ip", &subnet_address(&subnet, 99)]).code, 0);
     assert!(address("cb").starts_with(&subnet_address(&subnet, 99)));
     for (name, octet) in [("cc", 18), ("cd", 19)] {
         assert_eq!(run(name, &[]).code, 0);
-        assert!(
-            address(name).starts_with(&subnet_address(&subnet, octet)),
-            "{name}"
-        );
+        assert!(address(name).starts_with(&subnet_address(&subnet, octet)), "{name}");
     }
     let full = run("ce", &[]);
-    assert!(
-        full.stderr.contains("no available IPv4 addresses"),
-        "{}",
-        full.stderr
-    );
+    assert!(full.stderr.contains("no available IPv4 addresses"), "{}", full.stderr);
     // A static IP address survives a container restart.
     docker.ok(&["restart", "-t", "0", "cb"]);
     assert!(address("cb").starts_with(&subnet_address(&subnet, 99)));
@@ -367,8 +329,7 @@ fn automatically_allocated_subnets_are_distinct() {
         run_idle(docker, &format!("user-{name}"), &["--network", name]);
         wait_until_reachable(docker, &format!("user-{name}"), &format!("web-{name}"));
     }
-    let subnets =
-        ["one", "two"].map(|name| inspect(docker, "network", name)["IPAM"]["Config"][0]["Subnet"].clone());
+    let subnets = ["one", "two"].map(|name| inspect(docker, "network", name)["IPAM"]["Config"][0]["Subnet"].clone());
     assert_ne!(subnets[0], subnets[1]);
     bench.finish();
 }
@@ -407,10 +368,7 @@ fn network_has_ipv6_only_when_enabled() {
         "{{.NetworkSettings.Networks.six.GlobalIPv6Address}}",
         "web",
     ]);
-    assert!(
-        address.starts_with(ipv6_subnet.trim_end_matches("::/64")),
-        "{address}"
-    );
+    assert!(address.starts_with(ipv6_subnet.trim_end_matches("::/64")), "{address}");
     wait_until_reachable(docker, "user", &format!("[{address}]"));
     assert!(lookup(docker, "user", "web").contains(&address));
     // Containers on a network without `--ipv6` get no IPv6 address.

@@ -26,12 +26,7 @@ fn container_names_resolve_only_within_their_network() {
         for name in ["web", "WEB", "www", "web.front", &short] {
             wait_until_reachable(docker, "user", name);
         }
-        let address = docker.ok(&[
-            "inspect",
-            "-f",
-            "{{.NetworkSettings.Networks.front.IPAddress}}",
-            "web",
-        ]);
+        let address = docker.ok(&["inspect", "-f", "{{.NetworkSettings.Networks.front.IPAddress}}", "web"]);
         assert!(
             address.starts_with(subnet_address(&front, 0).trim_end_matches('0')),
             "{address}"
@@ -44,11 +39,7 @@ fn container_names_resolve_only_within_their_network() {
         for other in ["db", "lone"] {
             let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
             let address = docker.ok(&["inspect", "-f", format, other]);
-            assert_eq!(
-                fetch(docker, "user", &address),
-                "",
-                "{address} is in another network"
-            );
+            assert_eq!(fetch(docker, "user", &address), "", "{address} is in another network");
         }
         let resolver = docker.ok(&["exec", "user", "cat", "/etc/resolv.conf"]);
         assert!(
@@ -74,10 +65,7 @@ fn container_names_resolve_only_within_their_network() {
         assert_fails(docker, &["network", "rm", "front"], "has active endpoints");
         docker.ok(&["stop", "-t", "0", "web"]);
         let found = lookup(docker, "user", "web");
-        assert!(
-            !found.contains(&address),
-            "a stopped container has no name: {found}"
-        );
+        assert!(!found.contains(&address), "a stopped container has no name: {found}");
     });
 }
 
@@ -194,11 +182,7 @@ fn shared_alias_resolves_round_robin() {
         let started = Instant::now();
         let found = lookup(docker, "user", &subnet_address(&front, 99));
         assert!(found.contains("NXDOMAIN") || !found.contains("name ="), "{found}");
-        assert!(
-            started.elapsed() < Duration::from_secs(4),
-            "{:?}",
-            started.elapsed()
-        );
+        assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
     }
     docker.ok(&["rm", "-f", "one", "two", "user"]);
     docker.ok(&["network", "rm", "front"]);
@@ -208,8 +192,7 @@ fn shared_alias_resolves_round_robin() {
 #[test]
 fn host_and_dns_flags_appear_in_hosts_and_resolv_conf() {
     with_each_client(&[], |bench| {
-        if bench.docker.version.starts_with("28") && bench.engine.differs("the client asks for version 1.44")
-        {
+        if bench.docker.version.starts_with("28") && bench.engine.differs("the client asks for version 1.44") {
             return;
         }
         let docker = &bench.docker;

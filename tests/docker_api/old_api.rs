@@ -33,13 +33,7 @@ fn json(text: &str) -> Value {
 /// Returns the container names in a list response, newest first.
 fn names(text: &str) -> Vec<String> {
     let rows = json(text);
-    let name = |row: &Value| {
-        row["Names"][0]
-            .as_str()
-            .unwrap()
-            .trim_start_matches('/')
-            .to_owned()
-    };
+    let name = |row: &Value| row["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
     rows.as_array().unwrap().iter().map(name).collect()
 }
 
@@ -58,9 +52,8 @@ fn assert_limits_kept(bench: &TestBench, document: &serde_json::Value) {
 fn legacy_api_versions_support_container_lifecycle() {
     let bench = TestBench::new();
     for version in ["1.13", "1.14", "1.15", "1.16"] {
-        let call = |method: &str, path: &str, body: Option<&str>| {
-            curl(&bench, method, &format!("/v{version}{path}"), body)
-        };
+        let call =
+            |method: &str, path: &str, body: Option<&str>| curl(&bench, method, &format!("/v{version}{path}"), body);
         assert_eq!(call("GET", "/_ping", None), (200, "OK".to_owned()));
         assert!(json(&call("GET", "/version", None).1)["ApiVersion"].is_string());
         assert!(json(&call("GET", "/info", None).1)["Containers"].is_number());
@@ -87,10 +80,7 @@ fn legacy_api_versions_support_container_lifecycle() {
         assert_limits_kept(&bench, &document);
         assert_eq!(document["Id"], id.as_str());
         assert_eq!(call("POST", "/containers/old/stop?t=0", None).0, 204);
-        assert_eq!(
-            json(&call("POST", "/containers/old/wait", None).1)["StatusCode"],
-            137
-        );
+        assert_eq!(json(&call("POST", "/containers/old/wait", None).1)["StatusCode"], 137);
         let (status, committed) = call(
             "POST",
             "/commit?container=old&repo=kept&tag=1&m=remark&author=me",
@@ -99,10 +89,7 @@ fn legacy_api_versions_support_container_lifecycle() {
         assert_eq!(status, 201, "{committed}");
         let image = json(&call("GET", "/images/kept:1/json", None).1);
         assert_eq!(image["Author"], "me");
-        if !bench
-            .engine
-            .differs("dockerd reads only the newer comment parameter")
-        {
+        if !bench.engine.differs("dockerd reads only the newer comment parameter") {
             assert_eq!(image["Comment"], "remark");
         }
         let listed = call("GET", "/images/json?filter=kept", None).1;
@@ -113,12 +100,7 @@ fn legacy_api_versions_support_container_lifecycle() {
     }
     bench.docker.ok(&["create", "--name", "body", "app", "true"]);
     // Since API 1.24 the start request must not have a body.
-    let body = curl(
-        &bench,
-        "POST",
-        "/v1.24/containers/body/start",
-        Some(r#"{"Binds":[]}"#),
-    );
+    let body = curl(&bench, "POST", "/v1.24/containers/body/start", Some(r#"{"Binds":[]}"#));
     assert!(
         body.0 == 400 && body.1.contains("deprecated since API v1.22"),
         "{body:?}"
@@ -164,9 +146,8 @@ fn unescaped_json_in_query_string_is_accepted() {
     bench
         .docker
         .ok(&["create", "--name", "box", "--label", "a=<b>", "app", "true"]);
-    let list = |label: &str| {
-        format!("GET /containers/json?all=1&filters={{\"label\":[\"{label}\"]}} HTTP/1.1\r\nHost: e\r\n")
-    };
+    let list =
+        |label: &str| format!("GET /containers/json?all=1&filters={{\"label\":[\"{label}\"]}} HTTP/1.1\r\nHost: e\r\n");
     let both = send(&format!(
         "{}\r\n{}Connection: close\r\n\r\n",
         list("a=<b>"),

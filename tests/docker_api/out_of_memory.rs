@@ -23,9 +23,7 @@ fn container_can_exit_after_exec_is_oom_killed_during_setup() {
     let script = format!("sh -c '{fill}'; echo full; read end");
     for round in 0..3 {
         let name = format!("full{round}");
-        docker.ok(&[
-            "run", "-di", "--name", &name, "-m", "16m", "app", "sh", "-c", &script,
-        ]);
+        docker.ok(&["run", "-di", "--name", &name, "-m", "16m", "app", "sh", "-c", &script]);
         until("memory to fill up", EXIT_TIMEOUT, || {
             docker.ok(&["logs", &name]).contains("full").then_some(())
         });
@@ -39,12 +37,7 @@ fn container_can_exit_after_exec_is_oom_killed_during_setup() {
         // Ignore failure: the OOM killer may already have killed the container's PID 1.
         docker.run(&["kill", &name]);
         until("the container to exit", EXIT_TIMEOUT, || {
-            let state = docker.ok(&[
-                "inspect",
-                "--format",
-                "{{.State.Status}} {{.State.ExitCode}}",
-                &name,
-            ]);
+            let state = docker.ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", &name]);
             (state.trim() == "exited 137").then_some(())
         });
         docker.ok(&["rm", &name]);

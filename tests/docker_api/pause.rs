@@ -67,11 +67,7 @@ fn pause_and_unpause() {
             "Container box is paused, unpause the container before exec",
         );
         assert_fails(&["rm", "box"], "You cannot remove a paused container");
-        assert_eq!(
-            cpu_ticks(bench, "box"),
-            stopped,
-            "a paused container uses no CPU time"
-        );
+        assert_eq!(cpu_ticks(bench, "box"), stopped, "a paused container uses no CPU time");
         assert_eq!(docker.ok(&["unpause", "box"]), "box");
         assert_eq!(state(bench, "box"), "running true false");
         wait_for_cpu_progress(bench, "box");
@@ -122,12 +118,7 @@ fn paused_containers_can_be_stopped_killed_and_removed() {
         let docker = &bench.docker;
         let wait_for_exit = |name: &str, code: &str| {
             until(&format!("{name} to exit"), TIMEOUT, || {
-                let state = docker.ok(&[
-                    "inspect",
-                    "--format",
-                    "{{.State.Status}} {{.State.ExitCode}}",
-                    name,
-                ]);
+                let state = docker.ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name]);
                 (state == format!("exited {code}")).then_some(())
             });
         };

@@ -36,8 +36,7 @@ fn with_pid_namespace(test: impl FnOnce(&PidNamespace) + Send) {
     need_root();
     let result = std::thread::scope(|scope| {
         let inside = || {
-            unshare(CloneFlags::CLONE_NEWPID)
-                .unwrap_or_else(|error| panic!("cannot create a pid namespace: {error}"));
+            unshare(CloneFlags::CLONE_NEWPID).unwrap_or_else(|error| panic!("cannot create a pid namespace: {error}"));
             let scratch = Scratch::new();
             // This shell is PID 1 and reaps orphaned processes.
             let mut command = Command::new("/bin/sh");
@@ -181,13 +180,7 @@ fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystande
     // Stopping a stopped container is not an error.
     docker.ok(&["stop", "-t", "0", name]);
     assert_eq!(docker.ok(&["wait", name]), code);
-    let stats = docker.ok(&[
-        "stats",
-        "--no-stream",
-        "--format",
-        "{{.PIDs}} {{.MemUsage}}",
-        name,
-    ]);
+    let stats = docker.ok(&["stats", "--no-stream", "--format", "{{.PIDs}} {{.MemUsage}}", name]);
     assert_eq!(stats, "0 0B / 0B");
     let copied = bench.scratch.join(&format!("{name}-hostname"));
     docker.ok(&["cp", &format!("{name}:/mark"), &copied.to_string_lossy()]);
@@ -290,10 +283,7 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         namespace.kill(keeper);
         // Without a keeper the exit status of `first` is lost. `second` runs until the next engine kills it.
         namespace.kill(first);
-        let bystanders = [
-            namespace.spawn_bystander(first),
-            namespace.spawn_bystander(keeper),
-        ];
+        let bystanders = [namespace.spawn_bystander(first), namespace.spawn_bystander(keeper)];
         bench.engine.restart();
         assert_exited(&bench, "first", "255", &bystanders[0]);
         namespace.wait_for_exit(second);

@@ -47,9 +47,7 @@ fn ten_thousand_ports_can_be_published() {
     let conflicting = UdpSocket::bind("127.0.0.1:12345").unwrap();
     let refused = docker.run(&run);
     assert!(
-        refused
-            .stderr
-            .contains(":12345 failed: port is already allocated"),
+        refused.stderr.contains(":12345 failed: port is already allocated"),
         "{}",
         refused.stderr
     );
@@ -70,11 +68,7 @@ fn ten_thousand_ports_can_be_published() {
         }
         assert_eq!(docker.ok(&["port", "sip", "15000/udp"]), "0.0.0.0:15000");
         let other = docker.run(&["run", "--rm", "-p", "127.0.0.1:15000:1/udp", "app", "true"]);
-        assert!(
-            other.stderr.contains("port is already allocated"),
-            "{}",
-            other.stderr
-        );
+        assert!(other.stderr.contains("port is already allocated"), "{}", other.stderr);
     }
     docker.ok(&["rm", "-f", "sip"]);
     docker.ok(&["run", "--rm", "-p", "127.0.0.1:15000:1/udp", "app", "true"]);

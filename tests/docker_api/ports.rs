@@ -41,10 +41,7 @@ fn every_publish_form_is_reachable_from_the_host() {
         };
         run("fixed", &["-p", &format!("127.0.0.1:{fixed}:80")]);
         wait_for_http(&format!("127.0.0.1:{fixed}"));
-        assert_eq!(
-            published_address(bench, "fixed", "80"),
-            format!("127.0.0.1:{fixed}")
-        );
+        assert_eq!(published_address(bench, "fixed", "80"), format!("127.0.0.1:{fixed}"));
         run("random", &["-p", "80", "-p", "90-92"]);
         let random = published_address(bench, "random", "80/tcp");
         let number: u16 = random.strip_prefix("0.0.0.0:").unwrap().parse().unwrap();
@@ -62,9 +59,7 @@ fn every_publish_form_is_reachable_from_the_host() {
         let gateway = docker.ok(&["inspect", "-f", "{{.NetworkSettings.Gateway}}", "random"]);
         let url = format!("http://{gateway}:{number}/index.html");
         for from in ["exposed", "random"] {
-            let text = docker.ok(&[
-                "exec", from, "busybox", "timeout", "10", "wget", "-q", "-O", "-", &url,
-            ]);
+            let text = docker.ok(&["exec", from, "busybox", "timeout", "10", "wget", "-q", "-O", "-", &url]);
             assert!(text.contains("hello"), "{from}: {text}");
         }
     });
@@ -122,18 +117,8 @@ fn host_port_cannot_be_allocated_twice() {
     let docker = &bench.docker;
     let port = free_port();
     let publish = format!("{port}:80");
-    docker.ok(&[
-        &["run", "-d", "--name", "one", "-p", &publish],
-        &HTTP_SERVER_ARGS[..],
-    ]
-    .concat());
-    let second = docker.run(
-        &[
-            &["run", "-d", "--name", "two", "-p", &publish],
-            &HTTP_SERVER_ARGS[..],
-        ]
-        .concat(),
-    );
+    docker.ok(&[&["run", "-d", "--name", "one", "-p", &publish], &HTTP_SERVER_ARGS[..]].concat());
+    let second = docker.run(&[&["run", "-d", "--name", "two", "-p", &publish], &HTTP_SERVER_ARGS[..]].concat());
     let message = format!("Bind for 0.0.0.0:{port} failed: port is already allocated");
     assert!(second.stderr.contains(&message), "{}", second.stderr);
     // A host process cannot bind the published port either.
@@ -171,11 +156,7 @@ fn ports_survive_engine_restart_and_are_freed_on_removal() {
     bench.engine.restart();
     wait_for_http(&address);
     let taken = docker.run(&["run", "--rm", "-p", &format!("{port}:80"), "app", "true"]);
-    assert!(
-        taken.stderr.contains("port is already allocated"),
-        "{}",
-        taken.stderr
-    );
+    assert!(taken.stderr.contains("port is already allocated"), "{}", taken.stderr);
     docker.ok(&["rm", "-f", "web"]);
     until("the port to be released", TIMEOUT, || {
         TcpListener::bind(&address).ok().map(drop)
@@ -236,10 +217,7 @@ fn ports_follow_a_container_from_network_to_network() {
     let assert_reachable = || {
         let listed = docker.ok(&["port", "web", "80"]);
         assert_eq!(
-            listed
-                .lines()
-                .filter(|line| line.starts_with("127.0.0.1:"))
-                .count(),
+            listed.lines().filter(|line| line.starts_with("127.0.0.1:")).count(),
             1,
             "{listed}"
         );
@@ -288,17 +266,7 @@ fn host_binding_option_sets_default_publish_address() {
     let option = ["-o", "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"];
     crate::networks::create_network(&bench, "inside", 1, &option);
     let fixed = free_port();
-    let run = [
-        "run",
-        "-d",
-        "--name",
-        "web",
-        "--network",
-        "inside",
-        "-p",
-        "80",
-        "-p",
-    ];
+    let run = ["run", "-d", "--name", "web", "--network", "inside", "-p", "80", "-p"];
     bench
         .docker
         .ok(&[&run[..], &[&format!("0.0.0.0:{fixed}:81")], &HTTP_SERVER_ARGS].concat());

@@ -118,11 +118,7 @@ fn each_publish_form_binds_only_its_address_families() {
             assert_eq!(bindings(bench, name, "80/tcp"), expected, "{publish}");
             wait_for_http(&format!("{reached}:{fixed}"));
             let refused = refused.map(|host| is_refused(&format!("{host}:{fixed}")));
-            assert_ne!(
-                refused,
-                Some(false),
-                "{publish} is reachable over both IPv4 and IPv6"
-            );
+            assert_ne!(refused, Some(false), "{publish} is reachable over both IPv4 and IPv6");
             // The next container reuses the port while this one's connections are still closing.
             bench.docker.ok(&["rm", "-f", name]);
         }
@@ -160,11 +156,7 @@ fn ports_are_allocated_per_address_family() {
     bench.docker.ok(&["rm", "-f", "four"]);
     // A start that fails on the IPv6 binding must not leak the IPv4 binding.
     let refused = bench.docker.run(&["run", "--rm", "-p", &both, "app", "true"]);
-    assert!(
-        refused.stderr.contains(&format!("[::]:{port}")),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains(&format!("[::]:{port}")), "{}", refused.stderr);
     drop(TcpListener::bind(("127.0.0.1", port)).unwrap());
     bench.docker.ok(&["rm", "-f", "six"]);
     let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).unwrap();
@@ -193,9 +185,7 @@ fn published_port_of_ipv6_container_is_reachable() {
     // The port is reachable from another container and from the container itself.
     let url = format!("http://[{host}]:{port}/index.html");
     for from in ["user", "web"] {
-        let text = docker.ok(&[
-            "exec", from, "busybox", "timeout", "10", "wget", "-q", "-O", "-", &url,
-        ]);
+        let text = docker.ok(&["exec", from, "busybox", "timeout", "10", "wget", "-q", "-O", "-", &url]);
         assert!(text.contains("hello"), "{from}: {text}");
     }
     docker.ok(&["network", "disconnect", "six", "web"]);
@@ -290,11 +280,7 @@ fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
     relayed.iter().for_each(|address| drop(wait_for_http(address)));
     let publish = format!("[::]:{web}:80");
     let taken = docker.run(&["run", "--rm", "-p", &publish, "app", "true"]);
-    assert!(
-        taken.stderr.contains("port is already allocated"),
-        "{}",
-        taken.stderr
-    );
+    assert!(taken.stderr.contains("port is already allocated"), "{}", taken.stderr);
     docker.ok(&["rm", "-f", "web", "plain"]);
     until("the ports to be released", TIMEOUT, || {
         let free = |port| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).ok();

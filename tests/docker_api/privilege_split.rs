@@ -40,10 +40,7 @@ fn status_field(status: &str, name: &str) -> Vec<String> {
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.unwrap_or_default()
-        .split_whitespace()
-        .map(str::to_owned)
-        .collect()
+    line.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
 pub(crate) fn start_with_first_client(extra: &[&str]) -> TestBench {
@@ -63,11 +60,7 @@ fn assert_unprivileged(process: u32, user: &str, group: &str) {
         assert_eq!(status_field(&status, "Gid"), [group; 4], "{status}");
         assert_eq!(status_field(&status, "Groups"), [""; 0], "{status}");
         for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
-            assert_eq!(
-                status_field(&status, set),
-                ["0000000000000000"],
-                "{set}: {status}"
-            );
+            assert_eq!(status_field(&status, set), ["0000000000000000"], "{set}: {status}");
         }
         assert_eq!(status_field(&status, "NoNewPrivs"), ["1"], "{status}");
         assert_eq!(status_field(&status, "Seccomp"), ["2"], "{status}");
@@ -88,10 +81,7 @@ fn assert_sandboxed(process: u32, engine: u32) {
     let root: Vec<_> = fs::read_dir(proc_path(process, "root")).unwrap().collect();
     assert!(root.is_empty(), "{root:?}");
     let routes = fs::read_to_string(proc_path(process, "net/route")).unwrap();
-    assert!(
-        routes.lines().count() <= 1,
-        "routing table is not empty: {routes}"
-    );
+    assert!(routes.lines().count() <= 1, "routing table is not empty: {routes}");
     let limits = fs::read_to_string(proc_path(process, "limits")).unwrap();
     for name in ["Max file size", "Max core file size", "Max locked memory"] {
         let line = limits.lines().find_map(|line| line.strip_prefix(name)).unwrap();
@@ -136,9 +126,7 @@ fn front_process_is_unprivileged() {
         assert_sandboxed(process, bench.engine.id());
         // The engine has handed off its listening sockets: only the front process holds them.
         let inodes = |id: u32| -> Vec<String> {
-            let all = fs::read_dir(format!("/proc/{id}/fd"))
-                .unwrap()
-                .filter_map(Result::ok);
+            let all = fs::read_dir(format!("/proc/{id}/fd")).unwrap().filter_map(Result::ok);
             all.filter_map(|entry| fs::read_link(entry.path()).ok())
                 .map(|target| target.to_string_lossy().into_owned())
                 .collect()
@@ -147,14 +135,8 @@ fn front_process_is_unprivileged() {
         let path = bench.engine.socket();
         let line = table
             .lines()
-            .find(|line| {
-                line.ends_with("berth.binding") && line.contains(&*path.parent().unwrap().to_string_lossy())
-            })
-            .or_else(|| {
-                table
-                    .lines()
-                    .find(|line| line.ends_with(&*path.to_string_lossy()))
-            })
+            .find(|line| line.ends_with("berth.binding") && line.contains(&*path.parent().unwrap().to_string_lossy()))
+            .or_else(|| table.lines().find(|line| line.ends_with(&*path.to_string_lossy())))
             .unwrap_or_else(|| panic!("no socket in {table}"));
         let listener = format!("socket:[{}]", line.split_whitespace().nth(6).unwrap());
         assert!(inodes(process).contains(&listener), "{listener}");
@@ -197,15 +179,7 @@ fn api_works_through_front_process() {
         let scratch = &bench.scratch;
         // Binary data that is larger than one frame and not a multiple of the frame size.
         let bytes: Vec<u8> = (0..3_000_017_u32).map(|index| (index % 251) as u8).collect();
-        let mut command = docker.command(&[
-            "run",
-            "--rm",
-            "-i",
-            "app",
-            "sh",
-            "-c",
-            "cat; echo late >&2; exit 9",
-        ]);
+        let mut command = docker.command(&["run", "--rm", "-i", "app", "sh", "-c", "cat; echo late >&2; exit 9"]);
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -221,16 +195,7 @@ fn api_works_through_front_process() {
         assert!(output == bytes, "{} bytes of {}", output.len(), bytes.len());
         assert_eq!(child.wait().unwrap().code(), Some(9));
 
-        docker.ok(&[
-            "run",
-            "-d",
-            "--name",
-            "box",
-            "app",
-            "sh",
-            "-c",
-            "echo one; sleep 1000",
-        ]);
+        docker.ok(&["run", "-d", "--name", "box", "app", "sh", "-c", "echo one; sleep 1000"]);
         assert_eq!(docker.ok(&["exec", "box", "echo", "in"]), "in");
         let (from, to) = (scratch.join("file"), scratch.join("back"));
         fs::write(&from, &bytes).unwrap();

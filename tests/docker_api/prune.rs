@@ -28,9 +28,7 @@ fn disk_usage_is_reported() {
         let usage = disk_usage(bench);
         let find_row = |list: &str, key: &str, expected: &str| {
             let rows = usage[list].as_array().unwrap().clone();
-            let found = rows
-                .into_iter()
-                .find(|row| row[key].to_string().contains(expected));
+            let found = rows.into_iter().find(|row| row[key].to_string().contains(expected));
             found.unwrap_or_else(|| panic!("{expected} in {usage}"))
         };
         let big = find_row("Containers", "Names", "/big");
@@ -69,10 +67,7 @@ fn disk_usage_is_reported() {
         let sized = docker.ok(&["ps", "-as", "--filter", "name=big", "--format", "{{.Size}}"]);
         assert!(sized.starts_with("2MB (virtual "), "{sized}");
         let inspected = docker.ok(&["inspect", "-s", "--format", "{{.SizeRw}} {{.SizeRootFs}}", "big"]);
-        let sizes: Vec<i64> = inspected
-            .split(' ')
-            .map(|number| number.parse().unwrap())
-            .collect();
+        let sizes: Vec<i64> = inspected.split(' ').map(|number| number.parse().unwrap()).collect();
         assert!(sizes[1] > sizes[0] && sizes[0] >= 2_000_000, "{inspected}");
         docker.ok(&["rm", "big", "small"]);
     });
@@ -116,17 +111,9 @@ fn prune_removes_only_unused_containers_and_images() {
         let dangling = docker.ok(&["import", "--change", "LABEL a=2", &rootfs]);
         let pruned = docker.ok(&["image", "prune", "-f"]);
         assert!(pruned.contains(&dangling), "{pruned}");
-        assert!(
-            docker
-                .ok(&["images", "--format", "{{.Repository}}"])
-                .contains("other")
-        );
+        assert!(docker.ok(&["images", "--format", "{{.Repository}}"]).contains("other"));
         docker.ok(&["image", "prune", "-af", "--filter", "label=a=9"]);
-        assert!(
-            docker
-                .ok(&["images", "--format", "{{.Repository}}"])
-                .contains("other")
-        );
+        assert!(docker.ok(&["images", "--format", "{{.Repository}}"]).contains("other"));
         let pruned = docker.ok(&["image", "prune", "-af"]);
         assert!(pruned.contains("untagged: other:latest"), "{pruned}");
         assert_eq!(docker.ok(&["images", "--format", "{{.Repository}}"]), "app");
@@ -170,8 +157,6 @@ fn image_removed_during_save_is_freed_afterwards() {
     bench.docker.ok(&["rmi", "big"]);
     assert!(size() > before);
     assert!(save.wait_with_output().unwrap().status.success());
-    until("its layer to be removed", TIMEOUT, || {
-        (size() == before).then_some(())
-    });
+    until("its layer to be removed", TIMEOUT, || (size() == before).then_some(()));
     bench.finish();
 }

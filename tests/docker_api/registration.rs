@@ -80,12 +80,7 @@ fn instances(store: &Store) -> Vec<(String, String)> {
     let text = |node: &Value, name: &str| node[name].as_str().unwrap_or_default().to_owned();
     nodes
         .iter()
-        .map(|node| {
-            (
-                text(node, "key").replace("/services/web/", ""),
-                text(node, "value"),
-            )
-        })
+        .map(|node| (text(node, "key").replace("/services/web/", ""), text(node, "value")))
         .collect()
 }
 
@@ -196,15 +191,11 @@ fn registration_is_retried_until_store_is_available() {
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     store.restart();
     let value = format!("{}:80", bench.address("web"));
-    until(
-        "the key after the store came back",
-        Duration::from_secs(15),
-        || {
-            web_registration(&store)
-                .filter(|found| found.to_string().contains(&value))
-                .map(|_| ())
-        },
-    );
+    until("the key after the store came back", Duration::from_secs(15), || {
+        web_registration(&store)
+            .filter(|found| found.to_string().contains(&value))
+            .map(|_| ())
+    });
     bench.finish();
 }
 
@@ -247,10 +238,7 @@ fn engine_removes_only_its_own_stale_keys() {
         lookup(&store, "/services/web/99-tcp").is_some(),
         "a foreign key under the same service"
     );
-    assert!(
-        lookup(&store, "/services/other/80-tcp").is_some(),
-        "a foreign service"
-    );
+    assert!(lookup(&store, "/services/other/80-tcp").is_some(), "a foreign service");
     bench.finish();
 }
 
@@ -328,10 +316,7 @@ fn instances_on_two_hosts_share_a_name() {
         let id = bench
             .docker
             .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-        (
-            format!("80-tcp.{}", &id[..12]),
-            format!("{}:80", bench.address("web")),
-        )
+        (format!("80-tcp.{}", &id[..12]), format!("{}:80", bench.address("web")))
     };
     let (suffixed_key_one, first) = run(&one);
     wait_for_value(&store, &first);
@@ -340,10 +325,7 @@ fn instances_on_two_hosts_share_a_name() {
     let before = store_index(&store);
     one.docker.ok(&["stop", "-t", "0", "web"]);
     wait_instances(&store, &[("80-tcp", &second)]);
-    assert_eq!(
-        watched_values_since(&store, before, &second),
-        [Some(second.clone())]
-    );
+    assert_eq!(watched_values_since(&store, before, &second), [Some(second.clone())]);
     one.docker.ok(&["start", "web"]);
     let first = format!("{}:80", one.address("web"));
     wait_instances(&store, &[("80-tcp", &second), (&suffixed_key_one, &first)]);

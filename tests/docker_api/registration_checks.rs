@@ -71,9 +71,7 @@ fn wait_for_registration(bench: &TestBench, store: &Store, name: &str, expected:
     });
     let status = if expected { "(healthy)" } else { "(unhealthy)" };
     let filter = format!("name={name}");
-    let shown = bench
-        .docker
-        .ok(&["ps", "--filter", &filter, "--format", "{{.Status}}"]);
+    let shown = bench.docker.ok(&["ps", "--filter", &filter, "--format", "{{.Status}}"]);
     assert!(shown.ends_with(status), "{name}: {shown}");
 }
 
@@ -89,20 +87,12 @@ fn only_healthy_containers_are_registered() {
     for case in &CASES {
         let name = case.name;
         let line = ["run", "-d", "--name", name, "--expose", "80"];
-        docker.ok(&[
-            &line,
-            &fast_check_flags[..],
-            case.flags,
-            &["app", "sleep", "1000"],
-        ]
-        .concat());
+        docker.ok(&[&line, &fast_check_flags[..], case.flags, &["app", "sleep", "1000"]].concat());
     }
     // After its first failed probe, no container may be registered.
     for name in CASES.iter().map(|case| case.name) {
         let log = ["inspect", "-f", "{{len .State.Health.Log}}", name];
-        until("the first probe", TIMEOUT, || {
-            (docker.ok(&log) != "0").then_some(())
-        });
+        until("the first probe", TIMEOUT, || (docker.ok(&log) != "0").then_some(()));
         assert_eq!(lookup(&store, &format!("/services/{name}")), None, "{name}");
     }
     for case in &CASES {
@@ -114,12 +104,7 @@ fn only_healthy_containers_are_registered() {
         docker.ok(&["exec", name, "sh", "-c", make_healthy]);
         wait_for_registration(&bench, &store, name, true);
     }
-    let log = docker.ok(&[
-        "inspect",
-        "-f",
-        "{{range .State.Health.Log}}{{.Output}}{{end}}",
-        "tcp",
-    ]);
+    let log = docker.ok(&["inspect", "-f", "{{range .State.Health.Log}}{{.Output}}{{end}}", "tcp"]);
     assert!(log.contains("refused") || log.contains("connected"), "{log}");
     bench.finish();
 }
@@ -139,14 +124,8 @@ fn invalid_check_labels_are_rejected_by_name() {
             "berth.check.ftp=21",
             "invalid berth.check.ftp: \"21\": the checks are tcp, http",
         ),
-        (
-            "berth.drain=soon",
-            "invalid berth.drain: \"soon\": expected a duration",
-        ),
-        (
-            "berth.drain=11m",
-            "invalid berth.drain: \"11m\": expected a duration",
-        ),
+        ("berth.drain=soon", "invalid berth.drain: \"soon\": expected a duration"),
+        ("berth.drain=11m", "invalid berth.drain: \"11m\": expected a duration"),
     ] {
         let refused = bench.docker.run(&["create", "-l", label, "app", "true"]);
         assert_ne!(refused.code, 0, "{label}");
@@ -159,12 +138,7 @@ fn invalid_check_labels_are_rejected_by_name() {
     ]);
     let message = "invalid SERVICE_CHECK_INTERVAL: \"often\"";
     until("a line in the log", TIMEOUT, || {
-        bench
-            .engine
-            .log()
-            .replace('\\', "")
-            .contains(message)
-            .then_some(())
+        bench.engine.log().replace('\\', "").contains(message).then_some(())
     });
     bench.finish();
 }

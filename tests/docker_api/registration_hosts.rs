@@ -20,11 +20,7 @@ fn fetch(bench: &TestBench, flags: &[&str], name: &str) -> CommandOutput {
 
 fn serve(bench: &TestBench, name: &str, flags: &[&str], reply: &str) {
     let script = format!("echo {reply} >/www/who; exec httpd -f -p 80 -h /www");
-    let args = [
-        &["run", "-d", "--name", name],
-        flags,
-        &["app", "sh", "-c", &script],
-    ];
+    let args = [&["run", "-d", "--name", name], flags, &["app", "sh", "-c", &script]];
     bench.docker.ok(&args.concat());
 }
 
@@ -40,9 +36,7 @@ impl TwoHostFixture {
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, 2);
         let listen = format!("{}:2379", lan.address(0));
-        let store = lan.on_host(0, || {
-            Store::start_at(&berth(), &scratch.join("store"), &listen, &[])
-        });
+        let store = lan.on_host(0, || Store::start_at(&berth(), &scratch.join("store"), &listen, &[]));
         let subnet = scratch.subnet();
         let start = |host: u8| {
             lan.on_host(host, || {
@@ -107,20 +101,12 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     assert_eq!(output.code, 1, "{}", output.stdout);
     let missing = fixture.query_service(0, "lookup");
     assert_eq!((missing.code, missing.stdout.as_str()), (1, ""));
-    assert!(
-        missing.stderr.contains("is reached from here"),
-        "{}",
-        missing.stderr
-    );
+    assert!(missing.stderr.contains("is reached from here"), "{}", missing.stderr);
     assert_eq!(fixture.query_service(1, "lookup").ok(), format!("{address}:80"));
     // The containers' DNS resolver learns about the service asynchronously.
     until("the unreachable service to be logged", TIMEOUT, || {
         assert_eq!(fetch(local, &[], "db.berth").stdout, "");
-        local
-            .engine
-            .log()
-            .contains("this host cannot reach")
-            .then_some(())
+        local.engine.log().contains("this host cannot reach").then_some(())
     });
     assert_eq!(fetch(local, &["--link", "db:db"], "db").stdout, "");
     assert_eq!(fetch(remote, &[], "db.berth").ok(), "there");

@@ -14,9 +14,9 @@ use crate::{TestBench, skip_on_reference};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn run(bench: &TestBench, name: &str) -> (String, String) {
-    let id = bench.docker.ok(&[
-        "run", "-d", "--name", name, "--expose", "80", "app", "sleep", "1000",
-    ]);
+    let id = bench
+        .docker
+        .ok(&["run", "-d", "--name", name, "--expose", "80", "app", "sleep", "1000"]);
     (id[..12].to_owned(), format!("{}:80", bench.address(name)))
 }
 

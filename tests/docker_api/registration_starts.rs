@@ -33,10 +33,7 @@ fn container_is_registered_when_start_returns() {
         let value = lookup(&store, &key).map(|found| found["node"]["value"].clone());
         let expected = format!("{}:80", bench.address(name));
         let is_registered = value.is_some_and(|value| value == expected.as_str());
-        assert!(
-            is_registered || time >= REGISTRATION_TIMEOUT,
-            "{name} after {time:?}"
-        );
+        assert!(is_registered || time >= REGISTRATION_TIMEOUT, "{name} after {time:?}");
     };
     for name in ["one", "two", "three"] {
         assert_registered_after(name, &|| run(&bench, name, &["app", "sleep", "1000"]));
@@ -48,11 +45,7 @@ fn container_is_registered_when_start_returns() {
     run(&bench, "short", &["app", "true"]);
     store.kill();
     until("the store outage to be logged", TIMEOUT, || {
-        bench
-            .engine
-            .log()
-            .contains("the store is unreachable")
-            .then_some(())
+        bench.engine.log().contains("the store is unreachable").then_some(())
     });
     run(&bench, "four", &["app", "sleep", "1000"]);
     bench.remove_all_containers();
@@ -86,9 +79,7 @@ fn crash_looping_container_is_not_registered() {
     };
     let (count, before) = (restart_count(), modified_index());
     assert!(before.is_some());
-    until("another start", TIMEOUT, || {
-        (restart_count() > count).then_some(())
-    });
+    until("another start", TIMEOUT, || (restart_count() > count).then_some(()));
     assert_eq!(modified_index(), before);
     assert!(lookup(&store, "/services/web").is_none());
     bench.remove_all_containers();
@@ -104,13 +95,7 @@ fn container_sharing_a_network_namespace_is_registered() {
     let (store, bench) = start(&scratch);
     let docker = &bench.docker;
     let rootfs = busybox_rootfs(scratch.path());
-    docker.ok(&[
-        "import",
-        "-c",
-        "EXPOSE 9100",
-        &rootfs.to_string_lossy(),
-        "exporter",
-    ]);
+    docker.ok(&["import", "-c", "EXPOSE 9100", &rootfs.to_string_lossy(), "exporter"]);
     run(&bench, "web", &["app", "sleep", "1000"]);
     let joined = [
         "run",
@@ -145,11 +130,7 @@ fn container_sharing_a_network_namespace_is_registered() {
     wait(None);
     let host = bench.engine.host();
     let why = berth().run(&["--endpoints", &store.url(), "--host", &host, "why", "metrics"]);
-    assert!(
-        why.stdout.contains("whose network it has has ended"),
-        "{}",
-        why.stdout
-    );
+    assert!(why.stdout.contains("whose network it has has ended"), "{}", why.stdout);
     bench.remove_all_containers();
     bench.finish();
 }

@@ -53,16 +53,7 @@ fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
 fn serve(bench: &TestBench, name: &str) -> String {
     let script = format!("mkdir -p /pages; echo {name} > /pages/index.html; exec httpd -f -p 80 -h /pages");
     let rule = format!("SERVICE_TRAEFIK_RULE={TRAEFIK_RULE}");
-    let flags = [
-        "--name",
-        name,
-        "--expose",
-        "80",
-        "-e",
-        "SERVICE_NAME=web",
-        "-e",
-        &rule,
-    ];
+    let flags = ["--name", name, "--expose", "80", "-e", "SERVICE_NAME=web", "-e", &rule];
     let id = bench
         .docker
         .ok(&[&["run", "-d"], &flags[..], &["app", "sh", "-c", &script]].concat());
@@ -72,9 +63,7 @@ fn serve(bench: &TestBench, name: &str) -> String {
 /// Returns a command for the program whose path is in the environment variable, or records a skip.
 fn command_from_env(variable: &str) -> Option<Command> {
     let Some(program) = std::env::var_os(variable) else {
-        berth_harness::skip(&format!(
-            "the part with the real program, since {variable} is not set"
-        ));
+        berth_harness::skip(&format!("the part with the real program, since {variable} is not set"));
         return None;
     };
     let mut command = Command::new(program);
@@ -89,8 +78,7 @@ impl CoreDns {
     fn start(store: &Store, scratch: &Scratch) -> Self {
         Self(command_from_env("BERTH_COREDNS").map(|mut coredns| {
             let (port, file, url) = (free_port(), scratch.join("Corefile"), store.url());
-            let zone =
-                format!("skydns.local:{port} {{\n bind 127.0.0.1\n etcd {{\n endpoint {url}\n }}\n}}\n");
+            let zone = format!("skydns.local:{port} {{\n bind 127.0.0.1\n etcd {{\n endpoint {url}\n }}\n}}\n");
             std::fs::write(&file, zone).unwrap();
             (
                 Process::start(coredns.arg("-conf").arg(file), &scratch.join("coredns.log")),
@@ -112,17 +100,13 @@ impl CoreDns {
                 .success()
                 .then(|| String::from_utf8(output.stdout).unwrap())
         };
-        let expected: BTreeSet<&str> = records
-            .iter()
-            .map(|record| record["host"].as_str().unwrap())
-            .collect();
+        let expected: BTreeSet<&str> = records.iter().map(|record| record["host"].as_str().unwrap()).collect();
         until(&format!("{expected:?} from CoreDNS"), TIMEOUT, || {
             let with_port = dig("SRV")?
                 .lines()
                 .filter(|line| line.split(' ').nth(2) == Some("80"))
                 .count();
-            (dig("A")?.lines().collect::<BTreeSet<_>>() == expected && with_port == expected.len())
-                .then_some(())
+            (dig("A")?.lines().collect::<BTreeSet<_>>() == expected && with_port == expected.len()).then_some(())
         });
     }
 }
@@ -137,10 +121,7 @@ impl Traefik {
         };
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         traefik
-            .args([
-                "--global.checknewversion=false",
-                "--global.sendanonymoususage=false",
-            ])
+            .args(["--global.checknewversion=false", "--global.sendanonymoususage=false"])
             .arg("--providers.providersthrottleduration=50ms")
             .arg(format!("--entrypoints.web.address={address}"))
             .arg(format!("--providers.etcd.endpoints={}", store.address()));
@@ -190,10 +171,7 @@ fn coredns_and_traefik_discover_containers_while_engine_runs() {
     let keys = until("the keys for traefik", TIMEOUT, || {
         Some(range_prefix(&store, "traefik")).filter(|keys| !keys.is_empty())
     });
-    let keys: Vec<String> = keys
-        .iter()
-        .map(|(key, value, _)| format!("{key} {value}"))
-        .collect();
+    let keys: Vec<String> = keys.iter().map(|(key, value, _)| format!("{key} {value}")).collect();
     let expected = [
         format!("traefik/http/routers/{id}-80-tcp/rule {TRAEFIK_RULE}"),
         format!("traefik/http/routers/{id}-80-tcp/service web"),

@@ -37,12 +37,7 @@ fn why_explains_each_registration_state() {
     run("ignored", &[&port[..], &["-e", "SERVICE_IGNORE=1"]].concat());
     run("named", &[&port[..], &["-e", "SERVICE_NAME=a/b"]].concat());
     run("bare", &[]);
-    let check = [
-        "--health-cmd",
-        "echo refused; exit 1",
-        "--health-interval",
-        "100ms",
-    ];
+    let check = ["--health-cmd", "echo refused; exit 1", "--health-interval", "100ms"];
     run("ill", &[&port[..], &check, &["--health-retries", "1"]].concat());
     let found = format!("found at {}:80", bench.address("web"));
     for (name, text) in [

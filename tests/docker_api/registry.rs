@@ -5,8 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, CommandOutput, DockerCli, Process, ProxyRules, Registry, RegistryProxy, Scratch, rounds, run,
-    until,
+    Berth, CommandOutput, DockerCli, Process, ProxyRules, Registry, RegistryProxy, Scratch, rounds, run, until,
 };
 
 use crate::{TestBench, berth, skip_on_reference, with_each_client};
@@ -64,11 +63,7 @@ fn push_and_pull_round_trip() {
             "{pulled}"
         );
         assert_eq!(image_id(docker, &name), before);
-        assert!(
-            docker
-                .ok(&["pull", &name])
-                .contains("Status: Image is up to date for")
-        );
+        assert!(docker.ok(&["pull", &name]).contains("Status: Image is up to date for"));
         assert_eq!(
             docker.ok(&["run", "--rm", &name, "cat", "/www/index.html"]),
             "hello from the container"
@@ -116,13 +111,8 @@ fn berth_cli_pushes_pulls_and_auto_pulls_on_run() {
     let pulled = run_berth(&bench, &["pull", &name]);
     assert_eq!(pulled.ok(), name);
     assert!(pulled.stderr.contains("Image is up to date"), "{}", pulled.stderr);
-    assert!(
-        run_berth(&bench, &["history", &name])
-            .ok()
-            .contains("Imported from -")
-    );
-    run_berth(&bench, &["pull", "--platform", "linux/s390x", &name])
-        .assert_fails("is not that of this machine");
+    assert!(run_berth(&bench, &["history", &name]).ok().contains("Imported from -"));
+    run_berth(&bench, &["pull", "--platform", "linux/s390x", &name]).assert_fails("is not that of this machine");
     run_berth(&bench, &["pull", "127.0.0.1:1/nobody"]).assert_fails("connection refused");
     drop(registry);
     bench.finish();
@@ -210,10 +200,7 @@ fn token_authenticated_registry_requires_login() {
     // Both uploads and downloads followed redirects, without leaking the registry credentials to the target.
     let requests = gate.requests();
     for elsewhere in ["PUT /elsewhere/", "GET /elsewhere/"] {
-        assert!(
-            requests.iter().any(|line| line.starts_with(elsewhere)),
-            "{requests:?}"
-        );
+        assert!(requests.iter().any(|line| line.starts_with(elsewhere)), "{requests:?}");
     }
     // The Docker CLI can use the credentials saved by `berth login`.
     let docker_config = bench.scratch.join("home/.docker");
@@ -329,9 +316,8 @@ fn tls_registry_can_redirect_blobs_to_plain_http() {
     files.args(["-m", "http.server", "--bind", "127.0.0.1", &port, "--directory"]);
     let files = Process::start(files.arg(&blobs), &scratch.join("files.log"));
     let tls = format!(", tls: {{certificate: {dir}/server.pem, key: {dir}/server-key.pem}}");
-    let redirect_config = format!(
-        "middleware: {{storage: [{{name: redirect, options: {{baseurl: 'http://127.0.0.1:{port}/'}}}}]}}"
-    );
+    let redirect_config =
+        format!("middleware: {{storage: [{{name: redirect, options: {{baseurl: 'http://127.0.0.1:{port}/'}}}}]}}");
     let registry = Registry::start_with(&scratch, &tls, &redirect_config);
     let program = berth_with_hosts_entry(&scratch, "registry.test");
     let host = format!("registry.test:{}", registry.address().port());
@@ -373,11 +359,7 @@ impl LargeImage {
         run(command.arg(format!("of={}", noise.display())), TIMEOUT).ok();
         let archive = bench.scratch.join("large.tar");
         let mut command = Command::new("tar");
-        run(
-            command.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."),
-            TIMEOUT,
-        )
-        .ok();
+        run(command.arg("-cf").arg(&archive).arg("-C").arg(&dir).arg("."), TIMEOUT).ok();
         let name = format!("{}/large:1", gate.address());
         bench.docker.ok(&["import", &archive.to_string_lossy(), &name]);
         bench.docker.ok(&["push", &name]);
@@ -503,9 +485,7 @@ fn basic_auth_works_through_http_proxy() {
         .docker
         .run(&["login", "-u", "me", "-p", "wrong", "registry.test"])
         .assert_fails("authentication required");
-    bench
-        .docker
-        .ok(&["login", "-u", "me", "-p", "secret", "registry.test"]);
+    bench.docker.ok(&["login", "-u", "me", "-p", "secret", "registry.test"]);
     bench.docker.ok(&["push", &name]);
     remove_image(&bench.docker, &name);
     bench.docker.ok(&["pull", &name]);

@@ -43,14 +43,9 @@ fn list_tree(root: &Path) -> String {
 fn exported_tree(bench: &TestBench, image: &str) -> String {
     let container = bench.docker.ok(&["create", image, "x"]);
     let (archive, root) = (bench.scratch.join("out.tar"), bench.scratch.join("out"));
-    bench
-        .docker
-        .ok(&["export", "-o", &path_string(&archive), &container]);
+    bench.docker.ok(&["export", "-o", &path_string(&archive), &container]);
     std::fs::create_dir_all(&root).unwrap();
-    run_tool(
-        "tar",
-        &["-xpf", &path_string(&archive), "-C", &path_string(&root)],
-    );
+    run_tool("tar", &["-xpf", &path_string(&archive), "-C", &path_string(&root)]);
     bench.docker.ok(&["rm", &container]);
     let found = list_tree(&root);
     std::fs::remove_dir_all(&root).unwrap();
@@ -59,10 +54,9 @@ fn exported_tree(bench: &TestBench, image: &str) -> String {
 
 /// Creates a two-layer image whose second layer deletes a file.
 fn create_two_layer_image(bench: &TestBench) {
-    let script = "rm /etc/group; mkdir -p /opt/a; echo x > /opt/a/f; ln /opt/a/f /opt/hard; chmod 1777 /opt; chown 7:8 /opt/a";
-    bench
-        .docker
-        .ok(&["run", "--name", "maker", "app", "sh", "-c", script]);
+    let script =
+        "rm /etc/group; mkdir -p /opt/a; echo x > /opt/a/f; ln /opt/a/f /opt/hard; chmod 1777 /opt; chown 7:8 /opt/a";
+    bench.docker.ok(&["run", "--name", "maker", "app", "sh", "-c", script]);
     bench.docker.ok(&["commit", "maker", "made:1"]);
     bench.docker.ok(&["rm", "maker"]);
 }
@@ -144,13 +138,7 @@ impl OciLayout {
     pub(crate) fn add_layer(&self, archive: &Path) {
         run_tool(
             "umoci",
-            &[
-                "raw",
-                "add-layer",
-                "--image",
-                &self.image(),
-                &path_string(archive),
-            ],
+            &["raw", "add-layer", "--image", &self.image(), &path_string(archive)],
         );
     }
 
@@ -190,10 +178,7 @@ fn path_traversal_layers_are_rejected_and_cleaned_up() {
             ],
         );
     };
-    for (number, transform) in ["s,^f,../../escaped,", "s,^f,a/../../../escaped,"]
-        .iter()
-        .enumerate()
-    {
+    for (number, transform) in ["s,^f,../../escaped,", "s,^f,a/../../../escaped,"].iter().enumerate() {
         pack(transform);
         let layout = OciLayout::new(&bench, &format!("hostile{number}"));
         layout.add_layer(&archive);
@@ -248,9 +233,7 @@ fn image_is_limited_to_127_layers() {
             layout.push(&name);
             bench.docker.ok(&["pull", &name]);
             assert_eq!(
-                bench
-                    .docker
-                    .ok(&["run", "--rm", &name, "sh", "-c", "ls /made | wc -l"]),
+                bench.docker.ok(&["run", "--rm", &name, "sh", "-c", "ls /made | wc -l"]),
                 "126"
             );
             bench.docker.ok(&["rmi", &name]);

@@ -1,8 +1,5 @@
 //! Very large layers are pulled intact, and the engine's memory use does not grow with their size.
-#![allow(
-    clippy::print_stdout,
-    reason = "time and memory per layer belong in the test log"
-)]
+#![allow(clippy::print_stdout, reason = "time and memory per layer belong in the test log")]
 
 use std::fs::File;
 use std::io::{BufWriter, Seek as _, SeekFrom, Write as _};
@@ -23,8 +20,7 @@ const MAX_MEMORY_GROWTH_KIB: u64 = 2 * (4 << 10);
 /// Builds a tar header for a regular file.
 fn tar_header(name: &str, size: u64) -> [u8; 512] {
     let mut head = [0; 512];
-    let mut put =
-        |offset: usize, text: &str| head[offset..offset + text.len()].copy_from_slice(text.as_bytes());
+    let mut put = |offset: usize, text: &str| head[offset..offset + text.len()].copy_from_slice(text.as_bytes());
     put(0, name);
     put(100, "0000644");
     put(108, "0000000");
@@ -49,9 +45,7 @@ fn write_many_files_tar(archive: &Path, count: usize) {
     for number in 0..count {
         let name = format!("large/{}/{number}", number / 1000);
         let is_empty = number % 100 > 0;
-        archive
-            .write_all(&tar_header(&name, u64::from(!is_empty)))
-            .unwrap();
+        archive.write_all(&tar_header(&name, u64::from(!is_empty))).unwrap();
         if !is_empty {
             archive.write_all(&content).unwrap();
         }
@@ -128,10 +122,7 @@ fn large_layers_are_pulled_intact_in_constant_memory() {
     write_large_file_tar(&archive, mebibytes);
     let (found, growth) = push_pull_and_run(&bench, &registry, ("long", &archive), "stat -c %s /large/zeros");
     assert_eq!(found, (mebibytes << 20).to_string());
-    assert!(
-        growth < MAX_MEMORY_GROWTH_KIB,
-        "{growth} KiB more for a long file"
-    );
+    assert!(growth < MAX_MEMORY_GROWTH_KIB, "{growth} KiB more for a long file");
     drop(registry);
     bench.finish();
 }

@@ -43,8 +43,7 @@ fn pruning_large_volume_does_not_block_container_creation() {
     let prune_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let prune = scope.spawn(|| {
-            let response =
-                api.expect_status("POST", "/volumes/prune?filters={%22all%22:[%22true%22]}", "", 200);
+            let response = api.expect_status("POST", "/volumes/prune?filters={%22all%22:[%22true%22]}", "", 200);
             prune_done.store(true, Ordering::SeqCst);
             response.json()["VolumesDeleted"].to_string()
         });
@@ -83,12 +82,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
     let api = Api::new(&bench);
     let target = "/containers/box?v=1".to_owned();
     let removal = std::thread::spawn(move || api.request("DELETE", &target, ""));
-    let state = || {
-        bench
-            .docker
-            .run(&["inspect", "-f", "{{.State.Status}}", "box"])
-            .stdout
-    };
+    let state = || bench.docker.run(&["inspect", "-f", "{{.State.Status}}", "box"]).stdout;
     until("the removal to start", TIMEOUT, || {
         (state().trim() == "removing").then_some(())
     });
@@ -97,16 +91,14 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
     run(Command::new("umount").arg(&busy), TIMEOUT).ok();
     bench.engine.restart();
     let names = || bench.docker.ok(&["ps", "-a", "--format", "{{.Names}}"]);
-    until("the removal to finish", TIMEOUT, || {
-        (names() == "kept").then_some(())
-    });
+    until("the removal to finish", TIMEOUT, || (names() == "kept").then_some(()));
     // The other container keeps its volume.
     let volumes = bench.docker.ok(&["volume", "ls", "-q"]);
     assert_eq!(volumes.lines().count(), 1, "{volumes}");
     // A rejected `rm -v` deletes no volumes, neither now nor in a later removal.
-    bench.docker.ok(&[
-        "run", "-d", "--name", "runs", "-v", "/data", "app", "sleep", "1000",
-    ]);
+    bench
+        .docker
+        .ok(&["run", "-d", "--name", "runs", "-v", "/data", "app", "sleep", "1000"]);
     assert_ne!(bench.docker.run(&["rm", "-v", "runs"]).code, 0);
     bench.docker.ok(&["rm", "-f", "runs"]);
     assert_eq!(bench.docker.ok(&["volume", "ls", "-q"]).lines().count(), 2);

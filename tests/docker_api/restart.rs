@@ -87,27 +87,11 @@ fn failed_restart_is_retried_and_reports_the_error() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     let run = |name: &str, policy: &str| {
-        docker.ok(&[
-            "run",
-            "-d",
-            "--name",
-            name,
-            "--restart",
-            policy,
-            "app",
-            "sleep",
-            "1000",
-        ]);
+        docker.ok(&["run", "-d", "--name", name, "--restart", policy, "app", "sleep", "1000"]);
     };
     run("always", "always");
     run("no", "no");
-    let layer = docker.ok(&[
-        "image",
-        "inspect",
-        "--format",
-        "{{index .RootFS.Layers 0}}",
-        "app",
-    ]);
+    let layer = docker.ok(&["image", "inspect", "--format", "{{index .RootFS.Layers 0}}", "app"]);
     let layers = bench.scratch.join("engine").join("images").join("layers");
     let (layer_dir, moved) = (
         layers.join(&layer["sha256:".len()..]),
@@ -146,17 +130,9 @@ fn restart_policies_apply_at_engine_startup() {
         ("stopped", "unless-stopped"),
         ("no", "no"),
     ] {
-        bench.docker.ok(&[
-            "run",
-            "-d",
-            "--name",
-            name,
-            "--restart",
-            policy,
-            "app",
-            "sleep",
-            "1000",
-        ]);
+        bench
+            .docker
+            .ok(&["run", "-d", "--name", name, "--restart", policy, "app", "sleep", "1000"]);
     }
     bench.docker.ok(&["stop", "-t", "0", "stopped"]);
     bench.docker.ok(&["stop", "-t", "0", "always"]);
@@ -180,16 +156,7 @@ fn restart_policies_apply_at_engine_startup() {
 fn kill_stops_a_restart_loop() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        docker.ok(&[
-            "run",
-            "-d",
-            "--name",
-            "loop",
-            "--restart",
-            "always",
-            "app",
-            "false",
-        ]);
+        docker.ok(&["run", "-d", "--name", "loop", "--restart", "always", "app", "false"]);
         // After a few restarts the container spends most of its time in backoff.
         until("some restarts", TIMEOUT, || {
             let state = state(bench, "loop");

@@ -34,9 +34,7 @@ fn docker_search_queries_the_registry_in_the_search_term() {
         assert_eq!(names(&[], "team/app"), "team/app app other/app");
         let requests = gate.requests();
         assert!(
-            requests
-                .iter()
-                .any(|line| line == "GET /v1/search?q=team%2Fapp&n=25"),
+            requests.iter().any(|line| line == "GET /v1/search?q=team%2Fapp&n=25"),
             "{requests:?}"
         );
         assert_eq!(names(&["--filter", "stars=7"], "app"), "team/app app");

@@ -19,9 +19,7 @@ impl SecondEngine {
             ("--run-dir", at("run")),
             ("--socket", at("berth.sock")),
         ];
-        let paths = paths
-            .into_iter()
-            .flat_map(|(flag, value)| [flag.to_owned(), value]);
+        let paths = paths.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
         let extra = extra.iter().flat_map(|(flag, value)| [*flag, *value]);
         let all = ["engine".to_owned()].into_iter().chain(paths);
         all.chain(extra.map(str::to_owned)).collect()
@@ -39,11 +37,7 @@ impl SecondEngine {
 type Flag<'a> = (&'static str, &'a str);
 
 fn resource_flags<'a>(bridge: &'a str, table: &'a str, cgroup: &'a str) -> [Flag<'a>; 3] {
-    [
-        ("--bridge", bridge),
-        ("--table", table),
-        ("--cgroup-parent", cgroup),
-    ]
+    [("--bridge", bridge), ("--table", table), ("--cgroup-parent", cgroup)]
 }
 
 #[test]
@@ -75,9 +69,7 @@ fn second_engine_cannot_use_resources_of_the_first() {
         for (names, resource) in &cases {
             let stderr = second.start_error(names);
             for expected in [
-                &format!(
-                    "{resource} \"{first}\" belongs to the engine with the data directory {data_dir}{holder}"
-                ),
+                &format!("{resource} \"{first}\" belongs to the engine with the data directory {data_dir}{holder}"),
                 "--data-dir, --run-dir, --socket, --bridge, --table and --cgroup-parent",
             ] {
                 assert!(stderr.contains(expected), "{expected}: {stderr}");

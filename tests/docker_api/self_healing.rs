@@ -24,9 +24,7 @@ fn pid(bench: &TestBench, name: &str) -> String {
 fn bridges(bench: &TestBench) -> Vec<String> {
     let interfaces = std::fs::read_dir("/sys/class/net").unwrap();
     let names = interfaces.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names
-        .filter(|name| name.starts_with(&bench.scratch.name()))
-        .collect()
+    names.filter(|name| name.starts_with(&bench.scratch.name())).collect()
 }
 
 fn delete_bridges(bench: &TestBench) {

@@ -136,10 +136,7 @@ fn start_waits_for_upload_into_the_container() {
         assert_eq!(&response, b"HTTP/1.1 200 OK");
         start.join().unwrap();
     });
-    assert_eq!(
-        docker.ok(&["exec", "box", "cat", "/tmp/first", "/tmp/second"]),
-        "12"
-    );
+    assert_eq!(docker.ok(&["exec", "box", "cat", "/tmp/first", "/tmp/second"]), "12");
     // Once the container is removed, an archive request returns 404.
     docker.ok(&["rm", "-f", "box"]);
     let gone = request_unix(

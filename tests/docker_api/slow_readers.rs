@@ -82,8 +82,7 @@ fn start_with_container() -> TestBench {
 fn slow_reader_gets_all_output_and_blocks_only_its_process() {
     let bench = start_with_container();
     let size = LARGE_OUTPUT_BYTES.to_string();
-    let dump =
-        SlowClient::start(&bench, &["exec", "box", "head", "-c", &size, "/dev/zero"]).read_first_byte();
+    let dump = SlowClient::start(&bench, &["exec", "box", "head", "-c", &size, "/dev/zero"]).read_first_byte();
     // Stdin is forwarded whether or not the client reads stdout.
     let mut echo = SlowClient::start(&bench, &["exec", "-i", "box", "busybox", "tee", "/tmp/kept"]);
     let mut input = echo.child.stdin.take().unwrap();
@@ -176,10 +175,7 @@ fn slow_events_reader_loses_no_events() {
     });
     let lines = (&mut events.output).lines().take(EVENT_COUNT);
     assert_eq!(
-        lines
-            .map_while(Result::ok)
-            .filter(|line| line == "resize")
-            .count(),
+        lines.map_while(Result::ok).filter(|line| line == "resize").count(),
         EVENT_COUNT
     );
     bench.docker.ok(&["rm", "-f", "box"]);

@@ -22,8 +22,7 @@ fn get(bench: &TestBench, target: &str) -> Value {
 fn stats_report_resource_usage() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        let busy =
-            "while :; do :; done & dd if=/dev/zero of=/file bs=64k count=16 2>/dev/null; sync; sleep 1000";
+        let busy = "while :; do :; done & dd if=/dev/zero of=/file bs=64k count=16 2>/dev/null; sync; sleep 1000";
         docker.ok(&[
             "run",
             "-d",
@@ -81,10 +80,7 @@ fn stats_report_resource_usage() {
         names.sort_unstable();
         assert_eq!(names, ["busy", "idle"]);
         let missing = docker.run(&["stats", "--no-stream", "nobody"]);
-        assert!(
-            missing.stderr.contains("No such container: nobody"),
-            "{missing:?}"
-        );
+        assert!(missing.stderr.contains("No such container: nobody"), "{missing:?}");
         check_stats_while_paused(bench, "busy");
         check_stats_stream(bench, "idle");
         docker.ok(&["rm", "-f", "busy", "idle", "never"]);
@@ -116,10 +112,7 @@ fn check_stats_stream(bench: &TestBench, name: &str) {
         (next()["read"] == "0001-01-01T00:00:00Z").then_some(())
     });
     bench.docker.ok(&["rm", "-f", name]);
-    assert!(
-        child.wait().unwrap().success(),
-        "the stream ends with its container"
-    );
+    assert!(child.wait().unwrap().success(), "the stream ends with its container");
     bench.docker.ok(&["create", "--name", name, "app", "true"]);
 }
 
@@ -149,27 +142,16 @@ fn top_lists_container_processes() {
         let first: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
         let pid = docker.inspect("box", "/State/Pid");
         assert_eq!((first[0], first[1], first[5]), ("12345", pid.as_str(), "?"));
-        assert!(
-            shown.contains("sleep 999") && shown.contains("sleep 1000"),
-            "{shown}"
-        );
+        assert!(shown.contains("sleep 999") && shown.contains("sleep 1000"), "{shown}");
         let chosen = docker.ok(&["top", "box", "-o", "pid,comm"]);
         assert_eq!(
-            chosen
-                .lines()
-                .next()
-                .unwrap()
-                .split_whitespace()
-                .collect::<Vec<_>>(),
+            chosen.lines().next().unwrap().split_whitespace().collect::<Vec<_>>(),
             ["PID", "COMMAND"]
         );
         assert!(docker.ok(&["top", "box", "aux"]).contains("%MEM"));
         for (arguments, expected) in [
             (vec!["top", "box", "-o", "pid,nonsense"], "nonsense"),
-            (
-                vec!["top", "box", "-o", "comm"],
-                "Couldn't find PID field in ps output",
-            ),
+            (vec!["top", "box", "-o", "comm"], "Couldn't find PID field in ps output"),
             (vec!["top", "nobody"], "No such container"),
         ] {
             let refused = docker.run(&arguments);
@@ -199,8 +181,7 @@ fn update_changes_limits_and_restart_policy() {
         for (memory, swap) in [("128m", "256m"), ("32m", "48m")] {
             let shown = docker.ok(&["update", "--memory", memory, "--memory-swap", swap, "box"]);
             assert_eq!(shown, "box");
-            let limit =
-                get(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
+            let limit = get(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
             let bytes = memory.trim_end_matches('m').parse::<u64>().unwrap() * 1024 * 1024;
             assert_eq!(limit, bytes);
             assert_eq!(inspect("{{.HostConfig.Memory}}"), bytes.to_string());
@@ -281,12 +262,7 @@ fn updated_restart_policy_takes_effect() {
     docker.ok(&["update", "--restart", "on-failure:1", "box"]);
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     until("the restart", TIMEOUT, || {
-        let state = docker.ok(&[
-            "inspect",
-            "--format",
-            "{{.State.Status}} {{.RestartCount}}",
-            "box",
-        ]);
+        let state = docker.ok(&["inspect", "--format", "{{.State.Status}} {{.RestartCount}}", "box"]);
         (state == "exited 1").then_some(())
     });
     docker.ok(&["rm", "-f", "box"]);
@@ -299,9 +275,7 @@ fn engine_exposes_prometheus_metrics() {
         return;
     }
     let bench = TestBench::new();
-    bench
-        .docker
-        .ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
+    bench.docker.ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
     let response = request_unix(&bench.engine.socket(), "GET", "/metrics", &[], b"").unwrap();
     let text = response.text();
     for line in [

@@ -67,10 +67,7 @@ impl HostResources {
             }
         }
         let bridge = bench.scratch.name();
-        let listed = run(
-            Command::new("nft").args(["list", "table", "inet", &bridge]),
-            TIMEOUT,
-        );
+        let listed = run(Command::new("nft").args(["list", "table", "inet", &bridge]), TIMEOUT);
         Self {
             named_resources,
             bridge_ports: bridge_ports(bench),
@@ -198,13 +195,7 @@ fn namespaces_in_use(namespace_ids: &BTreeSet<String>, cutoff: f64) -> BTreeSet<
 /// A process's start time, in seconds since boot.
 fn process_start_time(process: &Path) -> Option<f64> {
     let stat = std::fs::read_to_string(process.join("stat")).ok()?;
-    let ticks: f64 = stat
-        .rsplit_once(')')?
-        .1
-        .split_whitespace()
-        .nth(19)?
-        .parse()
-        .ok()?;
+    let ticks: f64 = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
     Some(ticks / 100.0)
 }
 
@@ -265,9 +256,7 @@ fn many_concurrent_containers_leak_nothing() {
     let api = Api::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
     // Warm up: the first container starts the keeper and allocates database pages.
-    bench
-        .docker
-        .ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
+    bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);
         host.bridge_ports.is_empty().then_some(host)
@@ -280,11 +269,7 @@ fn many_concurrent_containers_leak_nothing() {
     });
     assert_all_serving(&api, &names);
     let during = HostResources::capture(&bench);
-    assert_eq!(
-        during.bridge_ports.len(),
-        count,
-        "each has an interface on a bridge"
-    );
+    assert_eq!(during.bridge_ports.len(), count, "each has an interface on a bridge");
     let groups = |host: &HostResources| {
         host.named_resources
             .iter()
@@ -344,16 +329,11 @@ fn a_fork_bomb_stays_within_its_limit() {
     ]);
     let top = || bench.docker.run(&["top", "bomb"]).stdout.lines().count();
     until("the bomb to go off", TIMEOUT, || {
-        let state = bench
-            .docker
-            .ok(&["inspect", "--format", "{{.State.Status}}", "bomb"]);
+        let state = bench.docker.ok(&["inspect", "--format", "{{.State.Status}}", "bomb"]);
         (top() > 20 || state == "exited").then_some(())
     });
     assert!(top() <= 41, "a heading and at most 40 processes");
-    assert_eq!(
-        bench.docker.ok(&["run", "--rm", "app", "echo", "unharmed"]),
-        "unharmed"
-    );
+    assert_eq!(bench.docker.ok(&["run", "--rm", "app", "echo", "unharmed"]), "unharmed");
     bench.docker.ok(&["rm", "-f", "bomb"]);
     bench.finish();
 }
@@ -367,10 +347,7 @@ fn oom_kill_is_reported() {
     let hog = docker.run(&["run", "--name", "hog", "-m", "16m", "app", "tail", "/dev/zero"]);
     assert_eq!(hog.code, 137, "{}", hog.stderr);
     let format = "{{.State.OOMKilled}} {{.State.ExitCode}} {{.State.Status}}";
-    assert_eq!(
-        docker.ok(&["inspect", "--format", format, "hog"]),
-        "true 137 exited"
-    );
+    assert_eq!(docker.ok(&["inspect", "--format", format, "hog"]), "true 137 exited");
     assert_eq!(
         docker.ok(&["inspect", "--format", "{{.State.Status}}", "beside"]),
         "running"
@@ -460,21 +437,12 @@ fn layer_with_many_files_is_imported_intact() {
     );
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
     let (count, last) = (file_count(), file_count() / 100 - 1);
-    let script =
-        format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
+    let script = format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
     let output = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
     assert_eq!(output, format!("{count}\nfile {}\nnew", count - 1));
     // A new container sees the image's unmodified files.
-    assert_eq!(
-        docker.ok(&["run", "--rm", "crowd", "cat", "/crowd/5/f5"]),
-        "file 505"
-    );
-    let listed = docker.ok(&[
-        "export",
-        "-o",
-        &bench.scratch.join("out.tar").to_string_lossy(),
-        "one",
-    ]);
+    assert_eq!(docker.ok(&["run", "--rm", "crowd", "cat", "/crowd/5/f5"]), "file 505");
+    let listed = docker.ok(&["export", "-o", &bench.scratch.join("out.tar").to_string_lossy(), "one"]);
     assert_eq!(listed, "");
     let names = run(
         Command::new("tar").arg("-tf").arg(bench.scratch.join("out.tar")),

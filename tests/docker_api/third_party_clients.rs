@@ -29,10 +29,7 @@ fn check_start_accepts_empty_object(bench: &TestBench) {
 /// container.
 fn check_listed_network_ids_resolve(bench: &TestBench) {
     let docker = &bench.docker;
-    for args in [
-        &["network", "ls", "-q"][..],
-        &["network", "ls", "-q", "--no-trunc"],
-    ] {
+    for args in [&["network", "ls", "-q"][..], &["network", "ls", "-q", "--no-trunc"]] {
         let ids = docker.ok(args);
         let mut inspect = vec!["network", "inspect", "--format", "{{.Name}}"];
         inspect.extend(ids.lines());
@@ -87,8 +84,7 @@ fn check_commit_merges_config(bench: &TestBench) {
         "ExposedPorts": {"6/tcp": {}}});
     let created = post(bench, "/commit?container=source&repo=made", &config);
     assert_eq!(created.status, 201, "{}", created.text());
-    let format =
-        "{{json .Config.Env}} {{json .Config.Cmd}} {{len .Config.Labels}} {{len .Config.ExposedPorts}}";
+    let format = "{{json .Config.Env}} {{json .Config.Cmd}} {{len .Config.Labels}} {{len .Config.ExposedPorts}}";
     let shown = bench
         .docker
         .ok(&["inspect", "--type", "image", "--format", format, "made"]);
@@ -105,9 +101,7 @@ fn check_commit_merges_config(bench: &TestBench) {
 /// docker-squash disconnects after the response headers and does not request progress output.
 fn check_load_responds_without_progress(bench: &TestBench) {
     let archive = bench.scratch.join("made.tar");
-    bench
-        .docker
-        .ok(&["save", "-o", &archive.to_string_lossy(), "made"]);
+    bench.docker.ok(&["save", "-o", &archive.to_string_lossy(), "made"]);
     bench.docker.ok(&["rmi", "made"]);
     let archive = std::fs::read(archive).unwrap();
     let headers = [("Content-Type", "application/x-tar")];

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{
-    CommandOutput, Engine, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until,
-};
+use berth_harness::{CommandOutput, Engine, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until};
 
 use crate::terminal::{PtyClient, TIMEOUT};
 use crate::{berth, skip_on_reference};
@@ -25,9 +23,7 @@ impl Certificates {
     fn new(dir: PathBuf) -> Self {
         let to = dir.display().to_string();
         let hosts = "127.0.0.1,localhost";
-        berth()
-            .run(&["cert", "server", "--dir", &to, "--hosts", hosts])
-            .ok();
+        berth().run(&["cert", "server", "--dir", &to, "--hosts", hosts]).ok();
         berth().run(&["cert", "client", "--dir", &to]).ok();
         Self { dir }
     }
@@ -170,19 +166,12 @@ fn a_browser_with_a_certificate_reads_a_log_as_text() {
     let certificates = &fixture.certificates;
     let get_logs = |accept: &str, args: &[String]| {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sS",
-            "-i",
-            "-H",
-            accept,
-            "--cacert",
-            &certificates.path("ca.pem"),
-        ])
-        .args(args)
-        .arg(format!(
-            "https://{}/containers/web/logs?stdout=1&stderr=1",
-            fixture.address
-        ));
+        curl.args(["-sS", "-i", "-H", accept, "--cacert", &certificates.path("ca.pem")])
+            .args(args)
+            .arg(format!(
+                "https://{}/containers/web/logs?stdout=1&stderr=1",
+                fixture.address
+            ));
         run(&mut curl, TIMEOUT)
     };
     let client_cert = [
@@ -198,20 +187,13 @@ fn a_browser_with_a_certificate_reads_a_log_as_text() {
         .to_lowercase()
         .replace('\r', "");
     let (headers, log) = response.split_once("\n\n").unwrap();
-    assert!(
-        headers.contains("content-type: text/plain; charset=utf-8"),
-        "{headers}"
-    );
+    assert!(headers.contains("content-type: text/plain; charset=utf-8"), "{headers}");
     assert!(headers.contains("x-content-type-options: nosniff"), "{headers}");
     let mut lines: Vec<&str> = log.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["<script>out</script>", "err"]);
     // API clients get the multiplexed stream, and clients without a certificate are rejected.
-    assert!(
-        get_logs("Accept: */*", &client_cert)
-            .stdout
-            .contains("\u{1}\0\0\0")
-    );
+    assert!(get_logs("Accept: */*", &client_cert).stdout.contains("\u{1}\0\0\0"));
     assert_ne!(get_logs(accept_html, &[]).code, 0);
     // Browsers also present the client certificate on cross-origin requests, so those must be rejected.
     let mut curl = Command::new("curl");
@@ -350,10 +332,7 @@ fn client_without_ca_signed_certificate_is_rejected() {
         );
     }
     let plain = curl(&[&format!("http://{}/_ping", fixture.address)]);
-    assert_eq!(
-        plain.stdout,
-        "Client sent an HTTP request to an HTTPS server.\n400"
-    );
+    assert_eq!(plain.stdout, "Client sent an HTTP request to an HTTPS server.\n400");
     let good = [
         "--cacert",
         &ours("ca.pem"),
@@ -463,10 +442,7 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
     };
     let file = |flag: &str, name: &str| format!("{flag}={}", certificates.path(name));
     let (ca, cert) = (file("--tlscacert", "ca.pem"), file("--tlscert", "server.pem"));
-    let (key, other) = (
-        file("--tlskey", "server-key.pem"),
-        file("--tlskey", "client-key.pem"),
-    );
+    let (key, other) = (file("--tlskey", "server-key.pem"), file("--tlskey", "client-key.pem"));
     let wrong = file("--tlscert", "server-key.pem");
     let [ca, cert, key, other, wrong] = [&ca, &cert, &key, &other, &wrong].map(String::as_str);
     let listen = ["--listen", url.as_str()];
@@ -474,14 +450,8 @@ fn an_engine_without_certificates_listens_on_no_tcp_port() {
         (vec![], "it needs --tlsverify"),
         (vec![ca, cert, key], "it needs --tlsverify"),
         (vec!["--tlsverify"], "--tlscacert: it is needed with --tlsverify"),
-        (
-            vec!["--tlsverify", ca, cert],
-            "--tlskey: it is needed with --tlsverify",
-        ),
-        (
-            vec!["--tlsverify", ca, wrong, key],
-            "holds no certificate in PEM form",
-        ),
+        (vec!["--tlsverify", ca, cert], "--tlskey: it is needed with --tlsverify"),
+        (vec!["--tlsverify", ca, wrong, key], "holds no certificate in PEM form"),
         (vec!["--tlsverify", ca, cert, other], "--tlskey: "),
         (
             vec!["--tlsverify", "--tlscertpath=/nonexistent"],

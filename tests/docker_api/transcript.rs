@@ -40,10 +40,7 @@ fn basic_docker_commands_work() {
         assert_eq!(docker.ok(&["run", "--rm", "app", "echo", "hi"]), "hi");
         check_web_server_lifecycle(bench);
         let docker = &bench.docker;
-        assert_eq!(
-            docker.ok(&["rmi", "app"]).lines().next(),
-            Some("Untagged: app:latest")
-        );
+        assert_eq!(docker.ok(&["rmi", "app"]).lines().next(), Some("Untagged: app:latest"));
         assert_eq!(docker.ok(&["images", "-q", "app"]), "");
     });
 }
@@ -86,9 +83,7 @@ fn check_web_server_lifecycle(bench: &TestBench) {
     );
     until("the log", Duration::from_secs(5), || {
         let logs = docker.run(&["logs", "web"]);
-        format!("{}{}", logs.stdout, logs.stderr)
-            .contains("200")
-            .then_some(())
+        format!("{}{}", logs.stdout, logs.stderr).contains("200").then_some(())
     });
     assert_eq!(docker.ok(&["restart", "-t", "1", "web"]), "web");
     let second = bench.address("web");
@@ -198,10 +193,7 @@ fn ps_shows_status_and_supports_filters() {
         docker.ok(&["run", "-d", "--name", "up", "app", "sleep", "1000"]);
         docker.ok(&["run", "--name", "done", "app", "true"]);
         let table = docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Status}}"]);
-        assert!(
-            table.contains("made Created") && table.contains("up Up "),
-            "{table}"
-        );
+        assert!(table.contains("made Created") && table.contains("up Up "), "{table}");
         assert!(table.contains("done Exited (0)"), "{table}");
         assert_eq!(
             docker.ok(&["ps", "-a", "--filter", "status=exited", "--format", "{{.Names}}"]),
@@ -216,10 +208,6 @@ fn ps_shows_status_and_supports_filters() {
             "up"
         );
         let bad = docker.run(&["ps", "--filter", "nonsense=1"]);
-        assert!(
-            bad.code != 0 && bad.stderr.contains("nvalid filter"),
-            "{}",
-            bad.stderr
-        );
+        assert!(bad.code != 0 && bad.stderr.contains("nvalid filter"), "{}", bad.stderr);
     });
 }

@@ -29,7 +29,8 @@ fn data_directory_of_older_engine_loads_intact() {
         listed.contains("kept old:2 Created a=b") && listed.contains("ended old:1 Exited (3)"),
         "{listed}"
     );
-    let inspected = "{{.HostConfig.Memory}} {{.HostConfig.RestartPolicy.Name}} {{.HostConfig.PortBindings}} {{.Config.Env}}";
+    let inspected =
+        "{{.HostConfig.Memory}} {{.HostConfig.RestartPolicy.Name}} {{.HostConfig.PortBindings}} {{.Config.Env}}";
     assert_eq!(
         docker.ok(&["inspect", "--format", inspected, "kept"]),
         "67108864 on-failure map[80/tcp:[{ 18123}]] [A=1]"
@@ -39,13 +40,7 @@ fn data_directory_of_older_engine_loads_intact() {
     assert_eq!(std::fs::read_to_string(out).unwrap(), "two\n");
     docker.ok(&["cp", "kept:/etc/app/new", &scratch.join("same").to_string_lossy()]);
     assert_eq!(
-        docker.ok(&[
-            "network",
-            "inspect",
-            "-f",
-            "{{(index .IPAM.Config 0).Subnet}}",
-            "net1"
-        ]),
+        docker.ok(&["network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}", "net1"]),
         "10.98.9.0/24"
     );
     assert_eq!(

@@ -89,9 +89,7 @@ fn namespace(pid: &str, kind: &str) -> PathBuf {
 fn status_field(pid: &str, field: &str) -> String {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
-    line.unwrap_or_else(|| panic!("{field} in {text}"))
-        .trim()
-        .to_owned()
+    line.unwrap_or_else(|| panic!("{field} in {text}")).trim().to_owned()
 }
 
 /// Recursively collects the UID, GID and mode of everything under a directory.
@@ -116,18 +114,12 @@ fn container_root_maps_to_unprivileged_host_user() {
     assert_eq!(data_dir, bench.scratch.join("engine").join(REMAPPED_DATA_DIR));
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
     collect_owners(&data_dir.join("images"), &mut before);
-    assert!(
-        before.keys().any(|path| path.ends_with("bin/busybox")),
-        "{before:?}"
-    );
+    assert!(before.keys().any(|path| path.ends_with("bin/busybox")), "{before:?}");
     let id = docker(&bench, "run -d --name box app", "echo x > /written; sleep 1000");
     let process = pid(&bench, "box");
     assert_ids_mapped(&process);
     for field in ["Uid:", "Gid:"] {
-        assert_eq!(
-            status_field(&process, field),
-            "1000000\t1000000\t1000000\t1000000"
-        );
+        assert_eq!(status_field(&process, field), "1000000\t1000000\t1000000\t1000000");
     }
     assert_eq!(status_field(&process, "Groups:"), "1000000");
     assert_eq!(status_field(&process, "CapEff:"), "00000000a80425fb");
@@ -155,10 +147,7 @@ fn container_root_maps_to_unprivileged_host_user() {
     assert_eq!(owner(&container_dir.join(format!("{id}-json.log"))), (0, 0));
     // A second container gets the same ID mapping in a separate user namespace.
     docker(&bench, "run -d --name next app sleep 1000", "");
-    assert_ne!(
-        namespace(&process, "user"),
-        namespace(&pid(&bench, "next"), "user")
-    );
+    assert_ne!(namespace(&process, "user"), namespace(&pid(&bench, "next"), "user"));
     docker(&bench, "rm -f box next", "");
     collect_owners(&data_dir.join("images"), &mut after);
     assert_eq!(before, after, "layers stay as they are");
@@ -231,10 +220,7 @@ fn exec_joins_the_user_namespace() {
         users() { busybox readlink /proc/$1/ns/user; }; [ $(users self) = $(users 1) ] && echo same";
     let output = docker(&bench, "exec box", script);
     let fields: Vec<&str> = output.split_whitespace().collect();
-    assert_eq!(
-        fields,
-        ["0", "0", "1000000", "65536", "1234", "321", "out", "same"]
-    );
+    assert_eq!(fields, ["0", "0", "1000000", "65536", "1234", "321", "out", "same"]);
     let script = "id; echo out > /dev/stdout; touch /tmp/file";
     assert_eq!(
         docker(&bench, "exec -u app box", script),
@@ -262,10 +248,7 @@ fn exec_joins_the_user_namespace() {
         .unwrap();
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), b"in").unwrap();
     let done = child.wait_with_output().unwrap();
-    assert_eq!(
-        (done.status.code(), done.stdout.as_slice()),
-        (Some(7), &b"in"[..])
-    );
+    assert_eq!((done.status.code(), done.stdout.as_slice()), (Some(7), &b"in"[..]));
     docker(&bench, "rm -f box", "");
     bench.finish();
 }
@@ -388,11 +371,7 @@ fn invalid_userns_flags_fail_before_any_change() {
         let finished = crate::berth().run(&line.split_whitespace().collect::<Vec<_>>());
         assert_ne!(finished.code, 0, "{flags}");
         for fragment in expected {
-            assert!(
-                finished.stderr.contains(&fragment),
-                "{fragment}: {}",
-                finished.stderr
-            );
+            assert!(finished.stderr.contains(&fragment), "{fragment}: {}", finished.stderr);
         }
     }
     assert!(!data.exists(), "nothing was created");

@@ -14,11 +14,7 @@ use crate::{TestBench, skip_on_reference};
 fn tar_listing(bench: &TestBench, tokens: &str) -> Vec<String> {
     let tokens: Vec<&str> = tokens.split_whitespace().collect();
     let output = bench.docker.command(&tokens).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let path = bench.scratch.join("listed.tar");
     fs::write(&path, output.stdout).unwrap();
     let mut tar = Command::new("tar");
@@ -34,27 +30,11 @@ fn tar_listing(bench: &TestBench, tokens: &str) -> Vec<String> {
 /// Asserts that `cp` in both directions, `export`, `diff` and `commit` use the IDs seen inside the container.
 fn assert_container_side_owners(bench: &TestBench, name: &str, host_dir: &Path) {
     let owners = tar_listing(bench, &format!("cp {name}:/own -"));
-    assert_eq!(
-        owners,
-        ["0/0 own/", "1000/2000 own/app", "0/0 own/root"],
-        "{name}"
-    );
-    docker(
-        bench,
-        &format!("cp -a {}/tree {name}:/in", host_dir.display()),
-        "",
-    );
-    docker(
-        bench,
-        &format!("cp {}/tree/. {name}:/data", host_dir.display()),
-        "",
-    );
+    assert_eq!(owners, ["0/0 own/", "1000/2000 own/app", "0/0 own/root"], "{name}");
+    docker(bench, &format!("cp -a {}/tree {name}:/in", host_dir.display()), "");
+    docker(bench, &format!("cp {}/tree/. {name}:/data", host_dir.display()), "");
     let copied = upper_dir(bench, name).join("in/file");
-    assert_eq!(
-        owner(&copied),
-        (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 2000),
-        "{name}"
-    );
+    assert_eq!(owner(&copied), (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 2000), "{name}");
     assert_eq!(fs::read_to_string(copied).unwrap(), "content");
     let exported = tar_listing(bench, &format!("export {name}"));
     assert!(exported.contains(&"1000/2000 own/app".to_owned()), "{exported:?}");
@@ -87,11 +67,7 @@ fn files_have_the_owners_that_the_container_sees() {
     let setup = "mkdir /own; echo x > /own/root; echo x > /own/app; busybox chown 1000:2000 /own/app; \
         busybox rm /www/index.html; touch /ready; sleep 1000";
     for name in ["runs", "still"] {
-        docker(
-            &bench,
-            &format!("run -d --name {name} -v {name}:/data app"),
-            setup,
-        );
+        docker(&bench, &format!("run -d --name {name} -v {name}:/data app"), setup);
         wait_for_file(&bench, name, "ready");
     }
     docker(&bench, "kill still", "");
@@ -232,9 +208,8 @@ fn networking_works_with_userns() {
     let output = docker(&bench, &format!("run --rm {shared} app"), script);
     assert_eq!(output, format!("{hello}\n1"));
     let gateway = docker(&bench, "inspect -f {{.NetworkSettings.Gateway}} web", "");
-    let script = format!(
-        "ping -c 1 -W 5 {gateway} > /dev/null && echo pinged; ip addr add 10.9.9.9/32 dev lo || echo no"
-    );
+    let script =
+        format!("ping -c 1 -W 5 {gateway} > /dev/null && echo pinged; ip addr add 10.9.9.9/32 dev lo || echo no");
     let output = docker(&bench, "run --rm --cap-add NET_ADMIN app", &script);
     assert_eq!(output, "pinged");
     docker(&bench, "rm -f web", "");

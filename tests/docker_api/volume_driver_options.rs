@@ -15,11 +15,7 @@ fn mounts_below(path: &std::path::Path) -> usize {
 
 fn create(bench: &TestBench, name: &str, options: &[&str]) -> berth_harness::CommandOutput {
     let flags = options.iter().flat_map(|option| ["--opt", option]);
-    let args: Vec<&str> = ["volume", "create"]
-        .into_iter()
-        .chain(flags)
-        .chain([name])
-        .collect();
+    let args: Vec<&str> = ["volume", "create"].into_iter().chain(flags).chain([name]).collect();
     bench.docker.run(&args)
 }
 
@@ -33,13 +29,7 @@ fn volume_can_bind_a_host_directory() {
     create(&bench, "still", &["type=none", "o=bind,ro", &device]).ok();
     let docker = &bench.docker;
     let volumes = bench.data_dir().join("volumes");
-    let shown = docker.ok(&[
-        "volume",
-        "inspect",
-        "-f",
-        "{{.Options.o}} {{.Options.type}}",
-        "host",
-    ]);
+    let shown = docker.ok(&["volume", "inspect", "-f", "{{.Options.o}} {{.Options.type}}", "host"]);
     assert_eq!(shown, "bind none");
     docker.ok(&[
         "run",
@@ -60,11 +50,7 @@ fn volume_can_bind_a_host_directory() {
     // use the volume.
     docker.ok(&["create", "--name", "box", "-v", "host:/d", "app", "sleep", "1000"]);
     fs::write(bench.scratch.join("copied"), "by cp\n").unwrap();
-    docker.ok(&[
-        "cp",
-        &bench.scratch.join("copied").to_string_lossy(),
-        "box:/d/copied",
-    ]);
+    docker.ok(&["cp", &bench.scratch.join("copied").to_string_lossy(), "box:/d/copied"]);
     assert_eq!(fs::read_to_string(host_dir.join("copied")).unwrap(), "by cp\n");
     docker.ok(&["start", "box"]);
     assert_eq!(mounts_below(&volumes), 1);
@@ -86,9 +72,7 @@ fn tmpfs_volume_is_shared_while_in_use() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     create(&bench, "mem", &["type=tmpfs", "device=tmpfs", "o=size=1m,uid=7"]).ok();
-    docker.ok(&[
-        "run", "-d", "--name", "one", "-v", "mem:/m", "app", "sleep", "1000",
-    ]);
+    docker.ok(&["run", "-d", "--name", "one", "-v", "mem:/m", "app", "sleep", "1000"]);
     docker.ok(&["exec", "one", "sh", "-c", "echo a > /m/a"]);
     let other = [
         "run",

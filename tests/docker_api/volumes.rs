@@ -32,20 +32,13 @@ pub(crate) fn assert_fails(bench: &TestBench, arguments: &[&str], expected: &str
 fn volumes_are_created_listed_and_removed() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        assert_eq!(
-            docker.ok(&["volume", "create", "--label", "tier=db", "data"]),
-            "data"
-        );
+        assert_eq!(docker.ok(&["volume", "create", "--label", "tier=db", "data"]), "data");
         assert_eq!(docker.ok(&["volume", "create", "data"]), "data");
         docker.ok(&["volume", "create", "other"]);
         let anonymous = docker.ok(&["volume", "create"]);
         assert_eq!(anonymous.len(), 64, "{anonymous}");
         assert_eq!(volumes(bench).len(), 3);
-        for (filter, expected) in [
-            ("label=tier", "data"),
-            ("label=tier=db", "data"),
-            ("name=oth", "other"),
-        ] {
+        for (filter, expected) in [("label=tier", "data"), ("label=tier=db", "data"), ("name=oth", "other")] {
             assert_eq!(
                 docker.ok(&["volume", "ls", "-q", "--filter", filter]),
                 expected,
@@ -68,17 +61,11 @@ fn volumes_are_created_listed_and_removed() {
         );
         docker.ok(&["create", "--name", "user", "-v", "data:/data", "app", "true"]);
         assert_fails(bench, &["volume", "rm", "data"], "volume is in use - [");
-        assert_eq!(
-            docker.ok(&["volume", "ls", "-q", "--filter", "dangling=false"]),
-            "data"
-        );
+        assert_eq!(docker.ok(&["volume", "ls", "-q", "--filter", "dangling=false"]), "data");
         docker.ok(&["volume", "prune", "-f"]);
         assert!(!volumes(bench).contains(&anonymous));
         docker.ok(&["rm", "-v", "user"]);
-        assert!(
-            volumes(bench).contains(&"data".to_owned()),
-            "a named volume stays"
-        );
+        assert!(volumes(bench).contains(&"data".to_owned()), "a named volume stays");
         docker.ok(&["volume", "rm", "data"]);
         docker.ok(&["volume", "rm", "-f", "other"]);
         assert_eq!(volumes(bench), [""; 0]);
@@ -224,11 +211,7 @@ fn bind_volume_and_tmpfs_mount_options_work() {
         memory.contains("size=1024k") && memory.contains("drwx------"),
         "{memory}"
     );
-    let memory = sh(
-        &bench,
-        &["--tmpfs", "/t:size=2m,exec"],
-        "grep ' /t ' /proc/mounts",
-    );
+    let memory = sh(&bench, &["--tmpfs", "/t:size=2m,exec"], "grep ' /t ' /proc/mounts");
     assert!(
         memory.contains("nosuid,nodev,relatime") && memory.contains("size=2048k"),
         "{memory}"
@@ -251,11 +234,7 @@ fn bind_volume_and_tmpfs_mount_options_work() {
         "Duplicate mount point",
     );
     // A bind mount over a protected path such as `/proc/sys` is rejected.
-    assert_fails(
-        &bench,
-        &["run", "--rm", "-v", "/tmp:/proc/sys", "app", "true"],
-        "/proc",
-    );
+    assert_fails(&bench, &["run", "--rm", "-v", "/tmp:/proc/sys", "app", "true"], "/proc");
     bench.docker.ok(&["volume", "rm", "vol1"]);
     bench.finish();
 }
@@ -294,17 +273,9 @@ fn mount_propagation_follows_the_requested_mode() {
     let shared = SharedMount::new(&path);
     let bind = |mode: &str| format!("{}:/a:{mode}", path.display());
     for (name, mode) in [("slave", "rslave"), ("private", "rprivate")] {
-        bench.docker.ok(&[
-            "run",
-            "-d",
-            "--name",
-            name,
-            "-v",
-            &bind(mode),
-            "app",
-            "sleep",
-            "1000",
-        ]);
+        bench
+            .docker
+            .ok(&["run", "-d", "--name", name, "-v", &bind(mode), "app", "sleep", "1000"]);
     }
     let mount_flags = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"];
     let shares = ["-v", &bind("rshared"), "app", "sleep", "1000"];
@@ -385,12 +356,7 @@ fn ps_filters_by_volume_and_missing_volumes_can_be_removed() {
         docker.ok(&["volume", "create", name]);
         let data = docker.ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", name]);
         let data = Path::new(&data);
-        fs::remove_dir_all(if remove_parent {
-            data.parent().unwrap()
-        } else {
-            data
-        })
-        .unwrap();
+        fs::remove_dir_all(if remove_parent { data.parent().unwrap() } else { data }).unwrap();
         docker.ok(&["volume", "rm", "-f", name]);
     }
     assert_eq!(volumes(&bench), [""; 0]);

@@ -62,12 +62,7 @@ fn websocket_attach_works_and_checks_origin() {
         let (mask, length) = ([1, 2, 3, 4], u8::try_from(input.len()).unwrap());
         let mut message = vec![0x82, 0x80 | length];
         message.extend(mask);
-        message.extend(
-            input
-                .iter()
-                .zip(mask.iter().cycle())
-                .map(|(byte, key)| byte ^ key),
-        );
+        message.extend(input.iter().zip(mask.iter().cycle()).map(|(byte, key)| byte ^ key));
         stream.write_all(&message).unwrap();
         read_until(&mut stream, "a2b");
         drop(stream);

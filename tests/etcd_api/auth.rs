@@ -5,9 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{
-    Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, rounds, until,
-};
+use berth_harness::{Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, rounds, until};
 
 use crate::{Member, on_berth, reference_only};
 
@@ -22,13 +20,7 @@ const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form
 /// Long enough for a request queued behind all pending password hashes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-fn send(
-    address: SocketAddr,
-    method: &str,
-    target: &str,
-    credentials: &[(&str, &str)],
-    body: &str,
-) -> Response {
+fn send(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
     let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
     request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
         .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
@@ -46,8 +38,7 @@ fn assert_success(response: &Response) {
 /// Enables auth with the users `root` and `alice`, grants `alice` read and write access to `pattern`, and
 /// removes the guest role.
 pub(crate) fn enable_auth(address: SocketAddr, pattern: &str) {
-    let role =
-        format!(r#"{{"role":"r","permissions":{{"kv":{{"read":["{pattern}"],"write":["{pattern}"]}}}}}}"#);
+    let role = format!(r#"{{"role":"r","permissions":{{"kv":{{"read":["{pattern}"],"write":["{pattern}"]}}}}}}"#);
     assert_success(&send(address, "PUT", "/v2/auth/roles/r", &[], &role));
     let alice = r#"{"user":"alice","password":"pw","roles":["r"]}"#;
     assert_success(&send(address, "PUT", "/v2/auth/users/alice", &[], alice));
@@ -67,18 +58,10 @@ fn assert_auth_enforced(address: SocketAddr) {
         ("/v2/keys/a/k", &[WRONG_AUTH], 401),
     ] {
         let response = send(address, "GET", target, credentials, "");
-        assert_eq!(
-            response.status,
-            status,
-            "{target} {credentials:?}: {}",
-            response.text()
-        );
+        assert_eq!(response.status, status, "{target} {credentials:?}: {}", response.text());
     }
     let users = send(address, "GET", "/v2/auth/users", &[ROOT_AUTH], "").text();
-    assert!(
-        users.contains(r#"{"user":"alice","roles":[{"role":"r""#),
-        "{users}"
-    );
+    assert!(users.contains(r#"{"user":"alice","roles":[{"role":"r""#), "{users}");
 }
 
 #[test]
@@ -91,25 +74,13 @@ fn users_and_roles_survive_restart() {
     let flags = ["--snapshot-count", "20"];
     let mut store = Store::start_in(&berth, &scratch.join("data"), &flags);
     enable_auth(store.address(), "/a/*");
-    assert_success(&send(
-        store.address(),
-        "PUT",
-        "/v2/keys/a/k",
-        &[ALICE_AUTH],
-        "value=1",
-    ));
+    assert_success(&send(store.address(), "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
     store.kill();
     store.restart();
     assert_auth_enforced(store.address());
     // Write enough to trigger a snapshot, so that the next start must restore the auth data from it.
     for _ in 0..200 {
-        assert_success(&send(
-            store.address(),
-            "PUT",
-            "/v2/keys/a/k",
-            &[ALICE_AUTH],
-            "value=1",
-        ));
+        assert_success(&send(store.address(), "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
     }
     store.stop();
     store.restart();
@@ -245,13 +216,7 @@ fn watch_closes_when_permission_is_revoked() {
         assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=2"));
         assert!(read_once(&mut socket).contains("\"value\":\"2\""));
         let password = r#"{"user":"alice","password":"other"}"#;
-        assert_success(&send(
-            address,
-            "PUT",
-            "/v2/auth/users/alice",
-            &[ROOT_AUTH],
-            password,
-        ));
+        assert_success(&send(address, "PUT", "/v2/auth/users/alice", &[ROOT_AUTH], password));
         assert_success(&send(address, "PUT", "/v2/keys/w", &[ROOT_AUTH], "value=secret"));
         let rest = read_to_last_chunk(&mut socket);
         assert!(!rest.contains("secret"), "{rest}");
@@ -264,11 +229,7 @@ fn watch_as_alice(address: SocketAddr, target: &str) -> std::net::TcpStream {
     let mut socket = std::net::TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (name, value) = ALICE_AUTH;
-    write!(
-        socket,
-        "GET {target} HTTP/1.1\r\nHost: a\r\n{name}: {value}\r\n\r\n"
-    )
-    .unwrap();
+    write!(socket, "GET {target} HTTP/1.1\r\nHost: a\r\n{name}: {value}\r\n\r\n").unwrap();
     assert!(read_once(&mut socket).starts_with("HTTP/1.1 200"));
     socket
 }
@@ -304,33 +265,18 @@ fn locks_require_permission_on_their_keys() {
         ] {
             let target = format!("/mod/v2/lock/{name}?ttl=60&value=v");
             let response = send(address, "POST", &target, credentials, "");
-            assert_eq!(
-                response.status,
-                status,
-                "{name} {credentials:?}: {}",
-                response.text()
-            );
+            assert_eq!(response.status, status, "{name} {credentials:?}: {}", response.text());
             assert!(
                 status == 200 || response.text().contains("\"errorCode\":110"),
                 "{}",
                 response.text()
             );
         }
-        assert_eq!(
-            send(address, "GET", "/mod/v2/lock/mine", &[ALICE_AUTH], "").text(),
-            "v"
-        );
+        assert_eq!(send(address, "GET", "/mod/v2/lock/mine", &[ALICE_AUTH], "").text(), "v");
         assert_eq!(send(address, "GET", "/mod/v2/lock/mine", &[], "").status, 401);
         assert_eq!(send(address, "GET", "/mod/v2/leader/mine", &[], "").status, 401);
         assert_eq!(
-            send(
-                address,
-                "PUT",
-                "/mod/v2/leader/other?name=x&ttl=60",
-                &[ALICE_AUTH],
-                ""
-            )
-            .status,
+            send(address, "PUT", "/mod/v2/leader/other?name=x&ttl=60", &[ALICE_AUTH], "").status,
             401
         );
     });
@@ -343,12 +289,7 @@ fn berth_backup_endpoint_requires_root() {
         enable_auth(address, "/a/*");
         for (credentials, refused) in [(&[][..], true), (&[ALICE_AUTH], true), (&[ROOT_AUTH], false)] {
             let response = send(address, "GET", "/berth/backup", credentials, "");
-            assert_eq!(
-                response.status == 401,
-                refused,
-                "{credentials:?}: {}",
-                response.status
-            );
+            assert_eq!(response.status == 401, refused, "{credentials:?}: {}", response.status);
         }
     });
 }
@@ -403,13 +344,7 @@ fn role_and_password_sizes_are_limited() {
                 patterns.join(",")
             )
         };
-        let large = send(
-            member.address(),
-            "PUT",
-            "/v2/auth/roles/x",
-            &[],
-            &patterns(20_000),
-        );
+        let large = send(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(20_000));
         assert_eq!(large.status, 413, "{}", large.text());
         let fits = send(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(5_000));
         assert_eq!(fits.status, 201, "{}", fits.text());

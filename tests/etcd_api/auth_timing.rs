@@ -34,13 +34,7 @@ const CREDENTIAL_KINDS: [&str; 5] = [
     "a wrong password that is too long",
 ];
 
-fn send(
-    address: SocketAddr,
-    method: &str,
-    target: &str,
-    credentials: &[(&str, &str)],
-    body: &str,
-) -> Response {
+fn send(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
     let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
     request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
         .unwrap_or_else(|error| panic!("{method} {target}: {error}"))

@@ -79,13 +79,10 @@ fn parse(text: &str, program: &str) -> Vec<Step> {
                 let (name, pattern) = split_pair(rest);
                 CaseAction::Event { name, pattern }
             }
-            "x" => CaseAction::CloseWatch {
-                name: rest.to_owned(),
-            },
+            "x" => CaseAction::CloseWatch { name: rest.to_owned() },
             "+" => {
                 let (name, value) = rest.split_once(": ").unwrap();
-                let Some(CaseAction::Send { headers, .. }) = steps.last_mut().map(|step| &mut step.action)
-                else {
+                let Some(CaseAction::Send { headers, .. }) = steps.last_mut().map(|step| &mut step.action) else {
                     panic!("line {}: a header without a request", number + 1);
                 };
                 headers.push((name.to_owned(), value.to_owned()));
@@ -131,9 +128,7 @@ pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
 
 /// Parses an expectation as `Name: value`. Returns `None` for a status-and-body line.
 fn parse_header(expected: &str) -> Option<(&str, &str)> {
-    expected
-        .split_once(": ")
-        .filter(|(name, _)| !name.contains([' ', '{']))
+    expected.split_once(": ").filter(|(name, _)| !name.contains([' ', '{']))
 }
 
 /// Returns the mismatches between the expected lines and the response.
@@ -150,10 +145,7 @@ fn differences(expected: &[String], response: &Response) -> Vec<String> {
                 let good = matches_pattern(value, &actual);
                 (format!("{name}: {actual}"), good)
             }
-            None => (
-                whole.clone(),
-                matches_pattern(expected.trim_end(), whole.trim_end()),
-            ),
+            None => (whole.clone(), matches_pattern(expected.trim_end(), whole.trim_end())),
         };
         if !good {
             mismatches.push(format!("  expected {expected}\n  got      {actual}"));
@@ -213,20 +205,13 @@ impl CaseClient<'_> {
 
 /// etcd closes the connection after a malformed request, and with unread bytes the TCP reset may arrive
 /// before the response. The request had no effect, so it is safe to retry.
-fn request_with_retry(
-    member: &Member,
-    method: &str,
-    target: &str,
-    headers: &[(&str, &str)],
-    form: &[u8],
-) -> Response {
+fn request_with_retry(member: &Member, method: &str, target: &str, headers: &[(&str, &str)], form: &[u8]) -> Response {
     let mut tries = 0;
     loop {
         tries += 1;
         match request(member.address(), method, target, headers, form) {
             Ok(response) => return response,
-            Err(error)
-                if error.kind() == ErrorKind::ConnectionReset && member.name() == "etcd" && tries < 10 => {}
+            Err(error) if error.kind() == ErrorKind::ConnectionReset && member.name() == "etcd" && tries < 10 => {}
             Err(error) => panic!("{method} {target}: {error}"),
         }
     }
@@ -354,9 +339,7 @@ fn pattern_matcher_rejects_mismatches() {
             && matches_pattern("a…", "a")
             && matches_pattern("abc", "abc")
     );
-    assert!(
-        !matches_pattern("abc", "abcd") && !matches_pattern("a…c", "abd") && !matches_pattern("a…c", "xabc")
-    );
+    assert!(!matches_pattern("abc", "abcd") && !matches_pattern("a…c", "abd") && !matches_pattern("a…c", "xabc"));
 }
 
 #[test]
@@ -370,10 +353,7 @@ fn response_comparison_detects_mismatches() {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
         differences(&lines, &response).len()
     };
-    assert_eq!(
-        count_mismatches(&["200 {}", "X-Etcd-Index: 4", "Allow: (missing)"]),
-        0
-    );
+    assert_eq!(count_mismatches(&["200 {}", "X-Etcd-Index: 4", "Allow: (missing)"]), 0);
     assert_eq!(
         count_mismatches(&["200", "X-Etcd-Index: 5", "X-Etcd-Index: (missing)", "Allow: GET"]),
         4

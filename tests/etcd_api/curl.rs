@@ -29,9 +29,7 @@ fn documented_curl_examples_work() {
         assert_eq!(second, "200", "the key is there by now");
         let third = curl(&["-L", "-X", "PUT", &message, "-d", "value=World"]);
         assert!(
-            third.contains(
-                r#""prevNode":{"key":"/message","value":"Hello","modifiedIndex":5,"createdIndex":5}"#
-            ),
+            third.contains(r#""prevNode":{"key":"/message","value":"Hello","modifiedIndex":5,"createdIndex":5}"#),
             "{third}"
         );
         assert!(curl(&["-L", &message]).contains(r#""value":"World""#));
@@ -91,9 +89,6 @@ fn keys_with_special_characters_need_no_percent_encoding() {
             created.starts_with(r#"{"action":"set","node":{"key":"/a\"b"#),
             "{created}"
         );
-        assert_eq!(
-            curl(&["-g", "-o", "/dev/null", "-w", "%{http_code}", &url]),
-            "200"
-        );
+        assert_eq!(curl(&["-g", "-o", "/dev/null", "-w", "%{http_code}", &url]), "200");
     });
 }

@@ -42,10 +42,7 @@ fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
     let mut fields = Vec::new();
     for _ in 0..random.usize(..4) {
         let number = (index + 2).saturating_sub(random.usize(..8) as u64).to_string();
-        let flag = pick(
-            random,
-            &["true", "true", "true", "false", "1", "F", "T", "maybe", ""],
-        );
+        let flag = pick(random, &["true", "true", "true", "false", "1", "F", "T", "maybe", ""]);
         let text = pick(random, &["", "1", "2", "%ff", "%3C%26", "a+b", "%zz", "%E2%98"]);
         fields.push(match random.usize(..12) {
             0..=2 => format!("value={text}"),
@@ -141,8 +138,7 @@ fn run(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u
         // Skip refreshes, which produce no event, and non-UTF-8 keys, which cannot be recovered from the response.
         let plain = !target.contains("refresh") && !form.contains("refresh") && !target.contains("%ff");
         if now > index && plain && !expected.text().contains("\\ufffd") {
-            let key =
-                serde_json::from_slice::<serde_json::Value>(&expected.body).unwrap()["node"]["key"].clone();
+            let key = serde_json::from_slice::<serde_json::Value>(&expected.body).unwrap()["node"]["key"].clone();
             events.extend(key.as_str().map(|key| (now, percent_encode(key.as_bytes()))));
         }
         index = index.max(now);

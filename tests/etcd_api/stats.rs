@@ -27,12 +27,7 @@ fn each_write_increments_exactly_one_counter() {
         ("createSuccess", "POST", "/v2/keys/q", "value=1"),
         ("updateSuccess", "PUT", "/v2/keys/k?prevExist=true", "value=2"),
         ("updateFail", "PUT", "/v2/keys/none?prevExist=true", "value=2"),
-        (
-            "compareAndSwapSuccess",
-            "PUT",
-            "/v2/keys/k?prevValue=2",
-            "value=3",
-        ),
+        ("compareAndSwapSuccess", "PUT", "/v2/keys/k?prevValue=2", "value=3"),
         ("compareAndSwapFail", "PUT", "/v2/keys/k?prevValue=2", "value=3"),
         ("compareAndDeleteSuccess", "DELETE", "/v2/keys/k?prevValue=3", ""),
         ("compareAndDeleteFail", "DELETE", "/v2/keys/k?prevValue=3", ""),
@@ -50,12 +45,7 @@ fn each_write_increments_exactly_one_counter() {
                     continue;
                 }
                 let expected = count(&before, other) + u64::from(other == name);
-                assert_eq!(
-                    value,
-                    expected,
-                    "{other} after {method} {target} on {}",
-                    member.name()
-                );
+                assert_eq!(value, expected, "{other} after {method} {target} on {}", member.name());
             }
         }
         let before = counters(member);
@@ -132,10 +122,7 @@ fn members_machines_and_leader_name_the_same_member() {
         let names: Vec<&String> = entry.as_object().unwrap().keys().collect();
         assert_eq!(names.len(), 4, "{entry}");
         let id = entry["id"].as_str().unwrap();
-        assert!(
-            u64::from_str_radix(id, 16).is_ok() && !id.starts_with('0'),
-            "{id}"
-        );
+        assert!(u64::from_str_radix(id, 16).is_ok() && !id.starts_with('0'), "{id}");
         assert_eq!(entry["clientURLs"][0], format!("http://{}", member.address()));
         assert!(entry["peerURLs"][0].as_str().unwrap().starts_with("http://"));
         assert_eq!(member.request("GET", "/v2/members/leader", "").json(), *entry);
@@ -144,10 +131,7 @@ fn members_machines_and_leader_name_the_same_member() {
             format!("http://{}", member.address())
         );
         let self_stats = member.request("GET", "/v2/stats/self", "").json();
-        assert_eq!(
-            (&self_stats["id"], &self_stats["name"]),
-            (&entry["id"], &entry["name"])
-        );
+        assert_eq!((&self_stats["id"], &self_stats["name"]), (&entry["id"], &entry["name"]));
         assert_eq!(
             (&self_stats["state"], &self_stats["leaderInfo"]["leader"]),
             (&Value::from("StateLeader"), &entry["id"])
@@ -173,10 +157,7 @@ fn cluster_id_is_the_same_in_all_responses() {
             response.header("x-etcd-cluster-id").unwrap().to_owned()
         })
         .collect();
-        assert!(
-            u64::from_str_radix(&ids[0], 16).is_ok_and(|id| id != 0),
-            "{ids:?}"
-        );
+        assert!(u64::from_str_radix(&ids[0], 16).is_ok_and(|id| id != 0), "{ids:?}");
         assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     });
 }

@@ -80,10 +80,7 @@ fn invalid_transactions_are_rejected_with_a_specific_cause() {
         let many: Vec<Value> = (0..101)
             .map(|index| json!({"action": "delete", "key": format!("/{index}")}))
             .collect();
-        let leased = transact(
-            member.address(),
-            &set(json!({"key": "/hanging", "lease": "/lease"})),
-        );
+        let leased = transact(member.address(), &set(json!({"key": "/hanging", "lease": "/lease"})));
         assert_eq!(leased.status, 200, "{}", leased.text());
         for (document, status, code, expected_cause) in [
             (set(json!({"valve": 1})), 400, 210, "valve"),
@@ -91,18 +88,8 @@ fn invalid_transactions_are_rejected_with_a_specific_cause() {
             (set(json!({"action": "put"})), 400, 210, "put"),
             (set(json!({"key": "k"})), 400, 209, "slash"),
             (set(json!({"ttl": 9, "lease": "/lease"})), 400, 209, "not both"),
-            (
-                set(json!({"lease": "/none"})),
-                404,
-                100,
-                "/k: lease /none is not there",
-            ),
-            (
-                set(json!({"lease": "/free"})),
-                400,
-                209,
-                "/k: lease /free has no ttl",
-            ),
+            (set(json!({"lease": "/none"})), 404, 100, "/k: lease /none is not there"),
+            (set(json!({"lease": "/free"})), 400, 209, "/k: lease /free has no ttl"),
             (
                 set(json!({"lease": "/hanging"})),
                 400,
@@ -122,11 +109,7 @@ fn invalid_transactions_are_rejected_with_a_specific_cause() {
             (json!([]), 400, 210, "invalid"),
         ] {
             let (actual_status, actual_code, cause) = transaction_error(member, &document);
-            assert_eq!(
-                (actual_status, actual_code),
-                (status, code),
-                "{document}: {cause}"
-            );
+            assert_eq!((actual_status, actual_code), (status, code), "{document}: {cause}");
             assert!(cause.contains(expected_cause), "{document}: {cause}");
         }
         assert_eq!(member.request("GET", "/v2/keys/k", "").status, 404);
@@ -158,11 +141,7 @@ fn keys_live_as_long_as_their_lease() {
             (&expired["action"], &expired["prevNode"]["value"]),
             (&json!("expire"), &json!("2"))
         );
-        assert!(
-            started.elapsed() >= Duration::from_secs(3),
-            "{:?}",
-            started.elapsed()
-        );
+        assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
         assert_eq!(member.request("GET", "/v2/keys/a", "").status, 404);
         // Deleting a lease deletes its keys immediately.
         let writes = json!({"writes": [
@@ -193,8 +172,7 @@ fn transaction_checks_permissions_on_every_key() {
         assert_eq!(send(json!({"writes": [set("/a/1"), set("/a/2")]}), &[alice]), 200);
         assert_eq!(send(json!({"writes": [set("/a/1")]}), &[]), 401);
         assert_eq!(send(json!({"writes": [set("/a/3"), set("/b")]}), &[alice]), 401);
-        let forbidden_condition =
-            json!({"conditions": [{"key": "/b", "prevExist": false}], "writes": [set("/a/3")]});
+        let forbidden_condition = json!({"conditions": [{"key": "/b", "prevExist": false}], "writes": [set("/a/3")]});
         assert_eq!(send(forbidden_condition, &[alice]), 401);
         let forbidden_lease = json!({"writes": [{"action": "set", "key": "/a/3", "lease": "/b"}]});
         assert_eq!(send(forbidden_lease, &[alice]), 401);

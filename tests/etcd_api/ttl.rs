@@ -37,10 +37,7 @@ fn expiry_is_an_event_with_an_index_of_its_own() {
         assert_eq!(response["node"]["key"], "/d");
         assert_eq!(response["node"]["modifiedIndex"], 6);
         assert_eq!(response["prevNode"]["dir"], true);
-        assert_eq!(
-            member.request("GET", "/v2/keys/d/child", "").json()["cause"],
-            "/d"
-        );
+        assert_eq!(member.request("GET", "/v2/keys/d/child", "").json()["cause"], "/d");
     });
 }
 
@@ -48,19 +45,14 @@ fn expiry_is_an_event_with_an_index_of_its_own() {
 fn an_update_without_ttl_makes_the_key_permanent() {
     on_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/k", "value=x&ttl=1");
-        let response = member
-            .request("PUT", "/v2/keys/k", "value=y&prevExist=true")
-            .json();
+        let response = member.request("PUT", "/v2/keys/k", "value=y&prevExist=true").json();
         assert_eq!(response["prevNode"]["ttl"], 1);
         assert!(response["node"].get("ttl").is_none());
         member.request("PUT", "/v2/keys/mark", "value=x&ttl=2");
         until("a later key to expire", Duration::from_secs(20), || {
             (member.request("GET", "/v2/keys/mark", "").status == 404).then_some(())
         });
-        assert_eq!(
-            member.request("GET", "/v2/keys/k", "").json()["node"]["value"],
-            "y"
-        );
+        assert_eq!(member.request("GET", "/v2/keys/k", "").json()["node"]["value"], "y");
     });
 }
 
@@ -75,9 +67,7 @@ fn refresh_keeps_the_value_and_wakes_no_watcher() {
         assert_eq!(response["node"]["value"], "kept");
         assert_eq!(response["node"]["ttl"], 50);
         member.request("PUT", "/v2/keys/k", "value=next");
-        let response = member
-            .request("GET", "/v2/keys/k?wait=true&waitIndex=5", "")
-            .json();
+        let response = member.request("GET", "/v2/keys/k?wait=true&waitIndex=5", "").json();
         assert_eq!(
             response["node"]["value"], "next",
             "the refresh had index 5 and must not be seen"

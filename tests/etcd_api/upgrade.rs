@@ -14,21 +14,14 @@ fn data_dir_from_older_version_loads_completely() {
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(archive).arg("-C").arg(scratch.path());
     run(&mut tar, Duration::from_secs(60)).ok();
-    let mut store = Store::start_in(
-        &Berth::new(env!("CARGO_BIN_EXE_berth")),
-        &scratch.join("store"),
-        &[],
-    );
+    let mut store = Store::start_in(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch.join("store"), &[]);
     for _ in 0..2 {
         let get = |key: &str| {
             let target = format!("/v2/keys{key}?recursive=true&sorted=true");
             request(store.address(), "GET", &target, &[], b"").unwrap().json()
         };
         let node = &get("/a/dir/key")["node"];
-        assert_eq!(
-            (&node["value"], &node["createdIndex"]),
-            (&"two".into(), &305.into())
-        );
+        assert_eq!((&node["value"], &node["createdIndex"]), (&"two".into(), &305.into()));
         let queue = get("/queue");
         let queue = queue["node"]["nodes"].as_array().unwrap();
         let values: Vec<_> = queue.iter().map(|node| node["value"].as_str().unwrap()).collect();

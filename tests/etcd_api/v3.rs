@@ -3,28 +3,20 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{
-    Berth, Scratch, Store, V3, V3Stream, base64, decode_int64, decode_text, request, run, until,
-};
+use berth_harness::{Berth, Scratch, Store, V3, V3Stream, base64, decode_int64, decode_text, request, run, until};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DENIED: &str = "etcdserver: permission denied";
 
 fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3) {
-    let store = Store::start_in(
-        &Berth::new(env!("CARGO_BIN_EXE_berth")),
-        &scratch.join("data"),
-        flags,
-    );
+    let store = Store::start_in(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch.join("data"), flags);
     let client = V3::new(store.address());
     (store, client)
 }
 
 fn watch(client: &V3, create: &Value) -> V3Stream {
-    let mut responses = client
-        .stream("watch", &[json!({"create_request": create})])
-        .unwrap();
+    let mut responses = client.stream("watch", &[json!({"create_request": create})]).unwrap();
     assert_eq!(responses.next().unwrap()["created"], true);
     responses
 }
@@ -83,19 +75,11 @@ fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     let scratch = Scratch::new();
     let (store, client) = start(
         &scratch,
-        &[
-            "--quota-backend-bytes",
-            "100000",
-            "--auto-compaction-retention",
-            "0",
-        ],
+        &["--quota-backend-bytes", "100000", "--auto-compaction-retention", "0"],
     );
     let value = "v".repeat(10_000);
     let error = (0..20).find_map(|number| client.put(&format!("k{number}"), &value).err());
-    assert_eq!(
-        error.as_deref(),
-        Some("etcdserver: mvcc: database space exceeded")
-    );
+    assert_eq!(error.as_deref(), Some("etcdserver: mvcc: database space exceeded"));
     assert!(client.call("lease/grant", &json!({"TTL": 5})).is_err());
     assert_eq!(
         client.ok("maintenance/alarm", &json!({}))["alarms"][0]["alarm"],
@@ -107,19 +91,11 @@ fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
         201,
         "the quota applies only to v3"
     );
-    let deleted = client.ok(
-        "kv/deleterange",
-        &json!({"key": base64("k"), "range_end": base64("l")}),
-    );
-    client.ok(
-        "kv/compaction",
-        &json!({"revision": deleted["header"]["revision"]}),
-    );
+    let deleted = client.ok("kv/deleterange", &json!({"key": base64("k"), "range_end": base64("l")}));
+    client.ok("kv/compaction", &json!({"revision": deleted["header"]["revision"]}));
     client.put("k", &value).unwrap();
     assert_eq!(client.ok("maintenance/alarm", &json!({}))["alarms"], Value::Null);
-    let metrics = request(store.address(), "GET", "/metrics", &[], b"")
-        .unwrap()
-        .text();
+    let metrics = request(store.address(), "GET", "/metrics", &[], b"").unwrap().text();
     for line in [
         "etcd_server_quota_backend_bytes 100000\n",
         "etcd_mvcc_db_total_size_in_bytes 10201\n",
@@ -181,10 +157,7 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     root.ok("kv/put", &json!({"key": base64("secret"), "lease": 7}));
     let nested = |operation| json!({"failure": [{"request_txn": {"success": [operation]}}]});
     for (path, request) in [
-        (
-            "kv/txn",
-            nested(json!({"request_range": {"key": base64("secret")}})),
-        ),
+        ("kv/txn", nested(json!({"request_range": {"key": base64("secret")}}))),
         (
             "kv/txn",
             nested(json!({"request_put": {"key": base64("own"), "lease": 7}})),
@@ -234,21 +207,14 @@ fn auth_enabled_through_v2_requires_a_token_in_v3() {
 #[test]
 fn lock_passes_to_next_waiter_only_after_lease_expires() {
     let scratch = Scratch::new();
-    let (_store, client) = start(
-        &scratch,
-        &["--heartbeat-interval", "50", "--election-timeout", "500"],
-    );
-    let lock =
-        |client: &V3, lease: i64| client.call("lock/lock", &json!({"name": base64("l"), "lease": lease}));
+    let (_store, client) = start(&scratch, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
+    let lock = |client: &V3, lease: i64| client.call("lock/lock", &json!({"name": base64("l"), "lease": lease}));
     for (id, ttl) in [(2, 60), (3, 60), (1, 1)] {
         client.ok("lease/grant", &json!({"ID": id, "TTL": ttl}));
     }
     assert_eq!(decode_text(&lock(&client, 1).unwrap()["key"]), "l/1");
     let renewed = Instant::now();
-    assert_eq!(
-        client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"],
-        "1"
-    );
+    assert_eq!(client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"], "1");
     // A waiter that times out does not block later waiters.
     assert!(
         lock(
@@ -285,12 +251,7 @@ fn election_observer_sees_every_value_and_leader() {
         )
     };
     let first = campaign("a")["leader"].take();
-    let proclaim = |value| {
-        client.call(
-            "election/proclaim",
-            &json!({"leader": first, "value": base64(value)}),
-        )
-    };
+    let proclaim = |value| client.call("election/proclaim", &json!({"leader": first, "value": base64(value)}));
     proclaim("b").unwrap();
     client.ok("election/resign", &json!({"leader": first}));
     campaign("c");
@@ -309,16 +270,10 @@ fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let (mut store, client) = start(&scratch, &["--max-request-bytes", "200000"]);
     for round in 0..12 {
         let put = |index| json!({"request_put": {"key": base64(format!("k{round:02}{index:03}")), "value": base64([7; 500])}});
-        client.ok(
-            "kv/txn",
-            &json!({"success": (0..100).map(put).collect::<Vec<_>>()}),
-        );
+        client.ok("kv/txn", &json!({"success": (0..100).map(put).collect::<Vec<_>>()}));
     }
     let all = json!({"key": base64("k"), "range_end": base64("l"), "prev_kv": true, "fragment": true});
-    assert_eq!(
-        client.ok("kv/range", &all)["kvs"].as_array().unwrap().len(),
-        1_200
-    );
+    assert_eq!(client.ok("kv/range", &all)["kvs"].as_array().unwrap().len(), 1_200);
     let mut etcdctl = Command::new("/usr/bin/etcdctl");
     etcdctl
         .env("ETCDCTL_API", "3")
@@ -329,17 +284,13 @@ fn large_responses_arrive_complete_and_watches_report_shutdown() {
         (1_200, &json!(1_200))
     );
 
-    let from_first =
-        json!({"create_request": {"key": base64("k"), "range_end": base64("l"), "start_revision": 1}});
+    let from_first = json!({"create_request": {"key": base64("k"), "range_end": base64("l"), "start_revision": 1}});
     let responses = client
         .stream("watch", &[from_first, json!({"progress_request": {}})])
         .unwrap();
     let count = |response: &Value| response["events"].as_array().map_or(0, Vec::len);
     let before_progress = responses.take_while(|response| response["watch_id"] != "-1");
-    assert_eq!(
-        before_progress.map(|response| count(&response)).sum::<usize>(),
-        1_200
-    );
+    assert_eq!(before_progress.map(|response| count(&response)).sum::<usize>(), 1_200);
 
     let mut responses = watch(&client, &all);
     client.ok("kv/deleterange", &all);
@@ -364,18 +315,11 @@ fn invalid_and_cross_origin_requests_are_rejected() {
         request(store.address(), "POST", target, headers, body).unwrap()
     };
     let put = br#"{"key":"YQ=="}"#;
-    assert_eq!(
-        post("/v3/kv/put", &[("Origin", "http://other.test")], put).status,
-        403
-    );
+    assert_eq!(post("/v3/kv/put", &[("Origin", "http://other.test")], put).status, 403);
     assert_eq!(post("/v3/kv/put", &[("Host", "other.test")], put).status, 421);
     assert_eq!(post("/v3/kv/nothing", &[], put).status, 404);
     assert_eq!(status_of(&store, "GET", "/v3/kv/range"), 405);
-    let deep = format!(
-        "{}{}",
-        r#"{"success":[{"request_txn":"#.repeat(500),
-        "}]}".repeat(500)
-    );
+    let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(500), "}]}".repeat(500));
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(4 << 20));
     for (body, expected) in [
         (r#"{"key":"#, "EOF"),
@@ -395,10 +339,7 @@ fn invalid_and_cross_origin_requests_are_rejected() {
         );
     }
     assert_eq!(client.get("a"), Ok(None));
-    assert_eq!(
-        post("/v3beta/kv/put", &[("Origin", "http://test")], put).status,
-        200
-    );
+    assert_eq!(post("/v3beta/kv/put", &[("Origin", "http://test")], put).status, 200);
     let mut etcdctl = Command::new("/usr/bin/etcdctl");
     etcdctl
         .env("ETCDCTL_API", "3")

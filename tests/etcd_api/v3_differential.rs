@@ -12,9 +12,7 @@ struct EtcdAndBerth([V3; 2], [Member; 2]);
 /// Strips the cluster ID, member ID and Raft term from the response header.
 fn normalize_response(mut response: Value) -> Value {
     for field in ["cluster_id", "member_id", "raft_term"] {
-        response["header"]
-            .as_object_mut()
-            .map(|header| header.remove(field));
+        response["header"].as_object_mut().map(|header| header.remove(field));
     }
     response
 }
@@ -67,14 +65,8 @@ fn random_range_request(rng: &mut Rng, revision: i64) -> Value {
             1 => range["revision"] = json!(nearby_revision),
             2 => range["keys_only"] = json!(true),
             3 => range["count_only"] = json!(true),
-            4 => {
-                range[rng.choice(["min_mod_revision", "max_mod_revision"]).unwrap()] = json!(nearby_revision)
-            }
-            5 => {
-                range[rng
-                    .choice(["min_create_revision", "max_create_revision"])
-                    .unwrap()] = json!(nearby_revision)
-            }
+            4 => range[rng.choice(["min_mod_revision", "max_mod_revision"]).unwrap()] = json!(nearby_revision),
+            5 => range[rng.choice(["min_create_revision", "max_create_revision"]).unwrap()] = json!(nearby_revision),
             _ => (range["sort_order"], range["sort_target"]) = (json!(rng.u8(1..3)), json!(rng.u8(..5))),
         }
     }
@@ -157,8 +149,7 @@ fn random_requests_produce_same_responses_and_events_as_etcd() {
         let responses = both.0[index]
             .stream("watch", &[json!({"create_request": all})])
             .unwrap();
-        let mut events =
-            responses.flat_map(|response| response["events"].as_array().cloned().unwrap_or_default());
+        let mut events = responses.flat_map(|response| response["events"].as_array().cloned().unwrap_or_default());
         events
             .by_ref()
             .take_while(|event| event["kv"]["key"] != base64("end"))
@@ -215,20 +206,12 @@ fn users_and_permissions_match_etcd() {
         ("auth/role/grant", grant("READWRITE", "b", "d"), true),
         ("auth/role/grant", grant("READ", "a", "b"), true),
         ("auth/role/grant", grant("WRITE", "w", ""), true),
-        (
-            "auth/role/revoke",
-            json!({"role": "app", "key": base64("a")}),
-            false,
-        ),
+        ("auth/role/revoke", json!({"role": "app", "key": base64("a")}), false),
         ("auth/role/get", json!({"role": "app"}), true),
         ("auth/role/list", json!({}), true),
         ("auth/enable", json!({}), true),
         ("kv/put", json!({"key": base64("b")}), false),
-        (
-            "auth/authenticate",
-            json!({"name": "ann", "password": "wrong"}),
-            false,
-        ),
+        ("auth/authenticate", json!({"name": "ann", "password": "wrong"}), false),
     ] {
         assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path} {request}");
     }

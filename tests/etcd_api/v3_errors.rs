@@ -2,15 +2,10 @@
 
 use berth_etcd3::Error;
 
-const ETCD_ERROR_SOURCE: &str =
-    "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
+const ETCD_ERROR_SOURCE: &str = "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes/error.go";
 
 /// Errors that etcd 3.5 added or gave a different code.
-const ERRORS_CHANGED_IN_3_5: [Error; 3] = [
-    Error::InvalidSortOption,
-    Error::PermissionNotGiven,
-    Error::NotCapable,
-];
+const ERRORS_CHANGED_IN_3_5: [Error; 3] = [Error::InvalidSortOption, Error::PermissionNotGiven, Error::NotCapable];
 
 #[test]
 fn every_error_has_etcds_code_and_text() {

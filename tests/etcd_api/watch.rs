@@ -37,9 +37,7 @@ fn wait_index_replays_past_events_and_waits_for_future_ones() {
         for number in 1..=3 {
             member.request("PUT", "/v2/keys/k", &format!("value={number}"));
         }
-        let past = member
-            .request("GET", "/v2/keys/k?wait=true&waitIndex=5", "")
-            .json();
+        let past = member.request("GET", "/v2/keys/k?wait=true&waitIndex=5", "").json();
         assert_eq!(past["node"]["value"], "2");
         let mut future = Stream::open(member.address(), "/v2/keys/k?wait=true&waitIndex=8");
         member.request("PUT", "/v2/keys/k", "value=4");
@@ -51,10 +49,7 @@ fn wait_index_replays_past_events_and_waits_for_future_ones() {
 #[test]
 fn recursive_watch_sees_descendants_but_not_hidden_keys() {
     on_etcd_and_berth(|member| {
-        let mut stream = Stream::open(
-            member.address(),
-            "/v2/keys/a?wait=true&recursive=true&stream=true",
-        );
+        let mut stream = Stream::open(member.address(), "/v2/keys/a?wait=true&recursive=true&stream=true");
         member.request("PUT", "/v2/keys/ab", "value=not-below");
         member.request("PUT", "/v2/keys/a/_hidden", "value=hidden");
         member.request("PUT", "/v2/keys/a/b/c", "value=1");
@@ -82,9 +77,7 @@ fn history_keeps_1000_events_and_older_indexes_get_error_401() {
         assert_eq!(body["index"], 1_013);
         assert_eq!(body["cause"], "the requested history has been cleared [14/5]");
         assert_eq!(
-            member
-                .request("GET", "/v2/keys/many?wait=true&waitIndex=14", "")
-                .json()["node"]["modifiedIndex"],
+            member.request("GET", "/v2/keys/many?wait=true&waitIndex=14", "").json()["node"]["modifiedIndex"],
             14
         );
     });

@@ -79,10 +79,7 @@ fn keys_expiring_together_get_separate_events() {
         until("the hidden key to expire", Duration::from_secs(5), || {
             (member.request("GET", "/v2/keys/_h", "").status == 404).then_some(())
         });
-        assert_eq!(
-            member.request("GET", "/v2/keys/", "").header("x-etcd-index"),
-            Some("9")
-        );
+        assert_eq!(member.request("GET", "/v2/keys/", "").header("x-etcd-index"), Some("9"));
     });
 }
 
@@ -117,21 +114,14 @@ fn zero_ttl_expires_immediately() {
         let response = member.request("PUT", "/v2/keys/k", "value=1&ttl=0");
         assert_eq!(response.status, 201);
         let node = &response.json()["node"];
-        assert!(
-            node.get("expiration").is_some() && node.get("ttl").is_none(),
-            "{node}"
-        );
+        assert!(node.get("expiration").is_some() && node.get("ttl").is_none(), "{node}");
         until("the key to expire", Duration::from_secs(3), || {
             (member.request("GET", "/v2/keys/k", "").status == 404).then_some(())
         });
-        let gone = member
-            .request("GET", "/v2/keys/k?wait=true&waitIndex=5", "")
-            .json();
+        let gone = member.request("GET", "/v2/keys/k?wait=true&waitIndex=5", "").json();
         assert_eq!(action_key_index(&gone), ("expire", "/k", 5));
         assert_eq!(
-            member
-                .request("PUT", "/v2/keys/k?prevExist=true", "value=2")
-                .json()["errorCode"],
+            member.request("PUT", "/v2/keys/k?prevExist=true", "value=2").json()["errorCode"],
             100
         );
         let again = member.request("PUT", "/v2/keys/k?prevExist=false", "value=2");
@@ -182,24 +172,12 @@ fn concurrent_conditional_creates_and_deletes_have_one_winner() {
                 all.into_iter().map(|one| one.join().unwrap()).collect()
             })
         };
-        let count =
-            |statuses: &[u16], expected: u16| statuses.iter().filter(|status| **status == expected).count();
+        let count = |statuses: &[u16], expected: u16| statuses.iter().filter(|status| **status == expected).count();
         let created = statuses("PUT", "/v2/keys/one?prevExist=false", "value=1");
-        assert_eq!(
-            (count(&created, 201), count(&created, 412)),
-            (1, 63),
-            "{created:?}"
-        );
+        assert_eq!((count(&created, 201), count(&created, 412)), (1, 63), "{created:?}");
         let deleted = statuses("DELETE", "/v2/keys/one?prevIndex=4", "");
-        assert_eq!(
-            (count(&deleted, 200), count(&deleted, 404)),
-            (1, 63),
-            "{deleted:?}"
-        );
-        assert_eq!(
-            member.request("GET", "/v2/keys/", "").header("x-etcd-index"),
-            Some("5")
-        );
+        assert_eq!((count(&deleted, 200), count(&deleted, 404)), (1, 63), "{deleted:?}");
+        assert_eq!(member.request("GET", "/v2/keys/", "").header("x-etcd-index"), Some("5"));
     });
 }
 
@@ -265,9 +243,7 @@ fn historical_watches_match_keys_like_live_watches() {
             member.address(),
             "/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=4",
         );
-        let indexes: Vec<u64> = (0..4)
-            .map(|_| action_key_index(&next_event(&mut stream)).2)
-            .collect();
+        let indexes: Vec<u64> = (0..4).map(|_| action_key_index(&next_event(&mut stream)).2).collect();
         assert_eq!(indexes, [4, 5, 8, 9]);
     });
 }
@@ -281,12 +257,7 @@ fn slow_watcher_gets_gapless_prefix_then_eof() {
         let form = "value=".to_owned() + &"v".repeat(200_000);
         // Write 80 MB, more than the socket buffers and the watch queue can hold.
         for _ in 0..400 {
-            assert!(
-                member
-                    .request("PUT", "/v2/keys/k?noValueOnSuccess=true", &form)
-                    .status
-                    < 300
-            );
+            assert!(member.request("PUT", "/v2/keys/k?noValueOnSuccess=true", &form).status < 300);
             next_event(&mut quick);
         }
         let mut next = 4;
@@ -295,10 +266,7 @@ fn slow_watcher_gets_gapless_prefix_then_eof() {
             assert_eq!(action_key_index(&event).2, next, "a gap");
             next += 1;
         }
-        assert!(
-            next > 4 && next < 404,
-            "the slow reader saw everything up to {next}"
-        );
+        assert!(next > 4 && next < 404, "the slow reader saw everything up to {next}");
         let index = member.request("GET", "/v2/keys/k", "").json()["node"]["modifiedIndex"].as_u64();
         assert_eq!(index, Some(403));
         // The client resumes from the index after the last event it received.
@@ -313,11 +281,7 @@ fn check_history_after_restart(flags: &[&str], writes: u64, stop: impl Fn(&mut S
         return;
     }
     let scratch = Scratch::new();
-    let mut store = Store::start_in(
-        &Berth::new(env!("CARGO_BIN_EXE_berth")),
-        &scratch.join("store"),
-        flags,
-    );
+    let mut store = Store::start_in(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch.join("store"), flags);
     let address = store.address();
     let send = |method: &str, target: &str, form: &str| {
         request(address, method, target, FORM_HEADERS, form.as_bytes()).unwrap()
@@ -341,16 +305,9 @@ fn check_history_after_restart(flags: &[&str], writes: u64, stop: impl Fn(&mut S
     );
     let third = send("GET", "/v2/keys/k?wait=true&waitIndex=6", "").json();
     assert_eq!(action_key_index(&third), ("set", "/k", 6));
-    let expired = send(
-        "GET",
-        &format!("/v2/keys/short?wait=true&waitIndex={}", index),
-        "",
-    )
-    .json();
+    let expired = send("GET", &format!("/v2/keys/short?wait=true&waitIndex={}", index), "").json();
     assert_eq!(action_key_index(&expired), ("expire", "/short", index + 1));
-    let remaining_ttl = send("GET", "/v2/keys/long", "").json()["node"]["ttl"]
-        .as_i64()
-        .unwrap();
+    let remaining_ttl = send("GET", "/v2/keys/long", "").json()["node"]["ttl"].as_i64().unwrap();
     assert!(
         (900..=1000).contains(&remaining_ttl),
         "a restart does not extend a TTL: {remaining_ttl}"

@@ -159,22 +159,14 @@ fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
 
 pub(crate) fn check_all(exchanges: &[Exchange]) {
     on_etcd_and_berth(|member| {
-        let mismatches: Vec<String> = exchanges
-            .iter()
-            .flat_map(|exchange| check(member, exchange))
-            .collect();
+        let mismatches: Vec<String> = exchanges.iter().flat_map(|exchange| check(member, exchange)).collect();
         let count = exchanges.len();
         print_summary(&format!(
             "{count} exchanges against {}, {} wrong",
             member.name(),
             mismatches.len()
         ));
-        assert!(
-            mismatches.is_empty(),
-            "on {}\n{}",
-            member.name(),
-            mismatches.join("\n")
-        );
+        assert!(mismatches.is_empty(), "on {}\n{}", member.name(), mismatches.join("\n"));
     });
 }
 
@@ -319,11 +311,7 @@ fn malformed_request_closes_the_connection() {
             with_headers("Host: a\r\nX : x\r\n"),
             bad_request,
         )),
-        expecting_close(exchange(
-            "a space in the target",
-            get("/v2/keys/a b"),
-            bad_request,
-        )),
+        expecting_close(exchange("a space in the target", get("/v2/keys/a b"), bad_request)),
         expecting_close(exchange(
             "a control character in the target",
             get("/v2/keys/a\u{1}b"),
@@ -405,10 +393,7 @@ fn header_names_use_go_canonical_case() {
 fn a_long_first_line_is_served() {
     on_berth(|member| {
         let mut connection = RawConnection::open_without_warm_up(member);
-        connection.send(format!(
-            "PUT /v2/keys/{} HTTP/1.1\r\nHost: a\r\n\r\n",
-            "k".repeat(6000)
-        ));
+        connection.send(format!("PUT /v2/keys/{} HTTP/1.1\r\nHost: a\r\n\r\n", "k".repeat(6000)));
         assert_eq!(connection.read_response("PUT").unwrap().status, 201);
         connection.send(get(&format!("/v2/keys/{}", "k".repeat(9000))));
         assert_eq!(connection.read_response("GET").unwrap().status, 414);

@@ -73,18 +73,12 @@ fn chunked_bodies_are_decoded() {
         ),
         exchange(
             "many chunks",
-            chunked(
-                "",
-                "1\r\nv\r\n2\r\nal\r\n3\r\nue=\r\n00A\r\n0123456789\r\n0\r\n\r\n",
-            ),
+            chunked("", "1\r\nv\r\n2\r\nal\r\n3\r\nue=\r\n00A\r\n0123456789\r\n0\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"0123456789\"…")],
         ),
         exchange(
             "with extensions and trailers",
-            chunked(
-                "Trailer: X-Sum\r\n",
-                "7;name=text\r\nvalue=3\r\n0\r\nX-Sum: 1\r\n\r\n",
-            ),
+            chunked("Trailer: X-Sum\r\n", "7;name=text\r\nvalue=3\r\n0\r\nX-Sum: 1\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"3\"…")],
         ),
         exchange(
@@ -107,8 +101,7 @@ fn chunked_bodies_are_decoded() {
 
 #[test]
 fn content_length_is_validated() {
-    let put_with =
-        |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
+    let put_with = |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
     check_all(&[
         exchange(
             "with 100 Continue",

@@ -78,9 +78,7 @@ fn health(store: &Store) -> u16 {
 
 fn assert_reports_full_disk(store: &Store) {
     assert_eq!(health(store), 503, "a member that rejects writes is not healthy");
-    let metrics = request(store.address(), "GET", "/metrics", &[], b"")
-        .unwrap()
-        .text();
+    let metrics = request(store.address(), "GET", "/metrics", &[], b"").unwrap().text();
     assert!(metrics.contains("berth_disk_has_room 0\n"), "{metrics}");
     assert!(
         metrics.contains("berth_health_failures_total{reason=\"disk_full\"} 1\n"),
@@ -137,14 +135,7 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
     store.kill();
     store.restart();
     for number in 0..acknowledged {
-        let response = request(
-            store.address(),
-            "GET",
-            &format!("/v2/keys/big/{number}"),
-            &[],
-            b"",
-        )
-        .unwrap();
+        let response = request(store.address(), "GET", &format!("/v2/keys/big/{number}"), &[], b"").unwrap();
         assert_eq!(
             response.status, 200,
             "write {number} of {acknowledged} was acknowledged"
@@ -181,14 +172,7 @@ impl Client<'_> {
         until("a refused renewal", Duration::from_secs(60), || {
             self.put(kept, "refresh=true&ttl=2&prevExist=true");
             let address = self.0.address();
-            let response = request(
-                address,
-                "POST",
-                "/berth/transaction",
-                &headers,
-                document.as_bytes(),
-            )
-            .unwrap();
+            let response = request(address, "POST", "/berth/transaction", &headers, document.as_bytes()).unwrap();
             (response.status == 503).then_some(())
         });
     }

@@ -99,12 +99,7 @@ impl GrpcConnection {
             }
         };
         let calls: tokio::task::JoinSet<_> = (0..count).map(call).collect();
-        calls
-            .join_all()
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-            .collect()
+        calls.join_all().await.into_iter().filter_map(Result::err).collect()
     }
 }
 

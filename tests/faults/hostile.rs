@@ -10,8 +10,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::berth;
 use crate::raw::{
-    FORM, connection_count, expect_low_latency, is_closed, open_connections, read_headers, read_response,
-    resident_kib, wait_for_no_connections, wrapper_script,
+    FORM, connection_count, expect_low_latency, is_closed, open_connections, read_headers, read_response, resident_kib,
+    wait_for_no_connections, wrapper_script,
 };
 
 /// File descriptors reserved for other tests in this process.
@@ -21,9 +21,7 @@ const RESERVED_FDS: u64 = 600;
 fn available_connections(wanted: usize) -> usize {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
-    let available = usize::try_from(hard.saturating_sub(RESERVED_FDS))
-        .unwrap()
-        .min(wanted);
+    let available = usize::try_from(hard.saturating_sub(RESERVED_FDS)).unwrap().min(wanted);
     if available < wanted {
         println!("the limit of open files allows {available} connections, not {wanted}");
     }
@@ -47,17 +45,13 @@ fn slow_headers_and_idle_connections_do_not_block_other_clients() {
     let mut slow = open_connections(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
     let closed = std::thread::scope(|scope| {
         let slow_sender = scope.spawn(|| {
-            until(
-                "slow-header connections to be closed",
-                Duration::from_secs(60),
-                || {
-                    let closed = slow
-                        .iter_mut()
-                        .filter_map(|socket| socket.write_all(b"x").err())
-                        .count();
-                    (closed == slow.len() || started.elapsed() >= Duration::from_secs(30)).then_some(closed)
-                },
-            )
+            until("slow-header connections to be closed", Duration::from_secs(60), || {
+                let closed = slow
+                    .iter_mut()
+                    .filter_map(|socket| socket.write_all(b"x").err())
+                    .count();
+                (closed == slow.len() || started.elapsed() >= Duration::from_secs(30)).then_some(closed)
+            })
         });
         expect_low_latency("a client alongside slow-header connections", address);
         slow_sender.join().unwrap()
@@ -85,10 +79,7 @@ fn check_idle_connections(store: &Store) {
     }
     expect_low_latency("a client beside idle connections", address);
     let bytes_per_connection = resident_kib(store).saturating_sub(before) * 1024 / idle.len() as u64;
-    println!(
-        "{} idle connections, {bytes_per_connection} bytes each",
-        idle.len()
-    );
+    println!("{} idle connections, {bytes_per_connection} bytes each", idle.len());
     assert!(
         bytes_per_connection < 16 << 10,
         "an idle connection holds {bytes_per_connection} bytes"
@@ -104,11 +95,7 @@ fn connection_bursts_do_not_leak_memory() {
     let count = available_connections(2_000);
     let mut peaks = Vec::new();
     for _ in 0..5 {
-        let mut sockets = open_connections(
-            store.address(),
-            count,
-            b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n",
-        );
+        let mut sockets = open_connections(store.address(), count, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n");
         for socket in &mut sockets {
             read_response(socket);
         }
@@ -207,10 +194,7 @@ fn stalled_readers_are_disconnected() {
         "a reader may pause for half a minute"
     );
     let whole = request(address, "GET", "/v2/keys/large", &[], b"").unwrap();
-    assert!(
-        whole.body.len() > 16 << 20,
-        "a normal reader gets the full response"
-    );
+    assert!(whole.body.len() > 16 << 20, "a normal reader gets the full response");
 }
 
 /// Returns the active TCP timer of the connection's server side, from `/proc/net/tcp`; 2 is keep-alive.
@@ -245,11 +229,7 @@ fn half_open_connections_are_released() {
         }
     }
     let partial = open_connections(address, 10, b"GET /v2/keys HTTP/1.1\r\nHo");
-    let watching = open_connections(
-        address,
-        10,
-        b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
-    );
+    let watching = open_connections(address, 10, b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n");
     for socket in partial.iter().chain(&watching) {
         socket.shutdown(Shutdown::Write).unwrap();
     }
@@ -268,12 +248,7 @@ fn half_open_connections_are_released() {
     wait_for_no_connections(&store, "silent connections", limit);
     drop((partial, watching, silent));
     // A watcher whose machine has died sends nothing, so TCP keep-alive must detect it.
-    let mut watching = open_connections(
-        address,
-        1,
-        b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n",
-    )
-    .remove(0);
+    let mut watching = open_connections(address, 1, b"GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: t\r\n\r\n").remove(0);
     read_headers(&mut watching);
     let client = watching.local_addr().unwrap();
     until("the keep-alive timer of a watch", limit, || {

@@ -40,11 +40,7 @@ fn stored_value(address: SocketAddr, writer: u64) -> u64 {
     if response.status == 404 {
         return 0;
     }
-    response.json()["node"]["value"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap()
+    response.json()["node"]["value"].as_str().unwrap().parse().unwrap()
 }
 
 #[test]
@@ -85,10 +81,7 @@ fn kills_lose_no_acknowledged_write() {
             last[usize::try_from(writer).unwrap()] = stored;
         }
     }
-    assert!(
-        last.iter().sum::<u64>() > rounds,
-        "the writers hardly wrote: {last:?}"
-    );
+    assert!(last.iter().sum::<u64>() > rounds, "the writers hardly wrote: {last:?}");
 }
 
 #[test]
@@ -111,14 +104,7 @@ fn indexes_and_history_survive_a_restart() {
     let response = request(store.address(), "GET", "/v2/keys/k", &[], b"").unwrap();
     assert_eq!(response.json()["node"]["modifiedIndex"], 23);
     assert_eq!(response.header("x-etcd-index"), Some("23"));
-    let past = request(
-        store.address(),
-        "GET",
-        "/v2/keys/k?wait=true&waitIndex=10",
-        &[],
-        b"",
-    )
-    .unwrap();
+    let past = request(store.address(), "GET", "/v2/keys/k?wait=true&waitIndex=10", &[], b"").unwrap();
     assert_eq!(past.json()["node"]["value"], "7");
     let next = request(store.address(), "PUT", "/v2/keys/k", &form, b"value=x").unwrap();
     assert_eq!(next.json()["node"]["modifiedIndex"], 24);

@@ -95,19 +95,8 @@ fn header_and_uri_limits_are_enforced() {
         let key = "k".repeat(bytes - "/v2/keys/".len());
         format!("GET /v2/keys/{key} HTTP/1.1\r\nHost: t\r\n\r\n")
     };
-    check_limit(
-        address,
-        "bytes of a target",
-        MAX_TARGET_BYTES,
-        target,
-        [404, 404, 414],
-    );
-    let version_target = |bytes: usize| {
-        format!(
-            "GET /version?{} HTTP/1.1\r\nHost: t\r\n\r\n",
-            "x".repeat(bytes - 9)
-        )
-    };
+    check_limit(address, "bytes of a target", MAX_TARGET_BYTES, target, [404, 404, 414]);
+    let version_target = |bytes: usize| format!("GET /version?{} HTTP/1.1\r\nHost: t\r\n\r\n", "x".repeat(bytes - 9));
     check_limit(
         address,
         "bytes of another target",
@@ -134,13 +123,7 @@ fn key_and_parameter_limits_are_enforced() {
         let query = vec!["x=1"; count - 1].join("&");
         put(&format!("/v2/keys/fields?{query}"), "value=1")
     };
-    check_limit(
-        address,
-        "fields of query and form",
-        MAX_FIELDS,
-        both,
-        [200, 200, 400],
-    );
+    check_limit(address, "fields of query and form", MAX_FIELDS, both, [200, 200, 400]);
     let ttl = |seconds: usize| put("/v2/keys/ttl", &format!("ttl={seconds}"));
     let max = usize::try_from(MAX_TTL_SECS).unwrap();
     check_limit(address, "time to live", max, ttl, [201, 200, 400]);
@@ -166,13 +149,7 @@ fn body_limits_are_enforced() {
         )
     };
     let max_value_bytes = MAX_FORM_BYTES - "value=".len();
-    check_limit(
-        address,
-        "bytes of a value",
-        max_value_bytes,
-        value,
-        [201, 200, 413],
-    );
+    check_limit(address, "bytes of a value", max_value_bytes, value, [201, 200, 413]);
     let chunked = |bytes: usize| {
         let form = format!("value={}", "v".repeat(bytes - "value=".len()));
         format!(
@@ -234,10 +211,7 @@ fn declared_but_unsent_bodies_do_not_block_writes() {
     while declared < DECLARED_FORM_BYTES {
         let bytes = MAX_FORM_BYTES.min(DECLARED_FORM_BYTES - declared);
         let (socket, head) = send_headers_only(address, bytes);
-        assert!(
-            head.starts_with("HTTP/1.1 100 "),
-            "after {declared} bytes: {head}"
-        );
+        assert!(head.starts_with("HTTP/1.1 100 "), "after {declared} bytes: {head}");
         declared += bytes;
         held.push(socket);
     }
@@ -305,27 +279,16 @@ fn max_connections_is_enforced() {
     }
     let mut waiting = open_connections(address, 1, get_with("").as_bytes()).remove(0);
     let description = "three connections, and no fourth";
-    until(description, TIMEOUT, || {
-        (connection_count(&store) == 3).then_some(())
-    });
+    until(description, TIMEOUT, || (connection_count(&store) == 3).then_some(()));
     // The fourth connection sits in the accept backlog, so only the other three get responses.
     for socket in &mut open {
         socket.write_all(get_with("").as_bytes()).unwrap();
         read_response(socket);
     }
-    waiting
-        .set_read_timeout(Some(Duration::from_millis(200)))
-        .unwrap();
+    waiting.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     assert!(waiting.peek(&mut [0]).is_err(), "a fourth connection was served");
-    until(description, TIMEOUT, || {
-        (connection_count(&store) == 3).then_some(())
-    });
-    assert_eq!(
-        store.log().matches("--max-connections").count(),
-        1,
-        "{}",
-        store.log()
-    );
+    until(description, TIMEOUT, || (connection_count(&store) == 3).then_some(()));
+    assert_eq!(store.log().matches("--max-connections").count(), 1, "{}", store.log());
     drop(open.pop());
     waiting.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert!(read_response(&mut waiting).starts_with("HTTP/1.1 200 "));
@@ -347,16 +310,13 @@ fn max_connections_per_address_is_enforced() {
     });
     let get_from_other_ip = |target: &str| {
         let mut curl = Command::new("curl");
-        curl.args(["-s", "--interface", "127.0.0.2"])
-            .arg(store.url() + target);
+        curl.args(["-s", "--interface", "127.0.0.2"]).arg(store.url() + target);
         run(&mut curl, TIMEOUT)
     };
     assert!(get_from_other_ip("/version").ok().contains("etcdserver"));
     let metrics = get_from_other_ip("/metrics");
     assert!(
-        metrics
-            .ok()
-            .contains("\nberth_http_refused_connections_total 1\n"),
+        metrics.ok().contains("\nberth_http_refused_connections_total 1\n"),
         "{}",
         metrics.stdout
     );

@@ -35,9 +35,7 @@ const MAX_LATENCY: Duration = Duration::from_secs(15);
 #[test]
 fn many_keys_due_in_one_second_expire_promptly() {
     let key_count = std::env::var("BERTH_TEST_DUE_KEYS")
-        .map_or(rounds(KEY_COUNT, FULL_RUN_KEY_COUNT), |text| {
-            text.parse().unwrap()
-        });
+        .map_or(rounds(KEY_COUNT, FULL_RUN_KEY_COUNT), |text| text.parse().unwrap());
     let batches = key_count / BATCH_SIZE;
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
@@ -50,8 +48,7 @@ fn many_keys_due_in_one_second_expire_promptly() {
             let earliest = &earliest;
             scope.spawn(move || {
                 for batch in (writer..batches).step_by(WRITERS) {
-                    let expiry =
-                        write_batch(address, batch, time_to_expiry.saturating_sub(started.elapsed()));
+                    let expiry = write_batch(address, batch, time_to_expiry.saturating_sub(started.elapsed()));
                     earliest.lock().unwrap().insert(batch, expiry);
                 }
             });
@@ -120,11 +117,7 @@ fn wait_for_expiry(address: SocketAddr, earliest: &HashMap<usize, Instant>) {
             remaining > 0
         });
         let late = Instant::now().saturating_duration_since(last_due);
-        assert!(
-            late < limit,
-            "{} batches still exist {late:?} late",
-            batches.len()
-        );
+        assert!(late < limit, "{} batches still exist {late:?} late", batches.len());
     }
     let late = Instant::now().saturating_duration_since(last_due);
     println!("all were gone {late:?} after the last was due; the slowest poll took {max_latency:?}");
@@ -157,9 +150,7 @@ fn sample_latencies(address: SocketAddr, stop: &AtomicBool) -> [Vec<(Instant, Du
 /// Prints and checks the latencies sampled since the first key was due.
 fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
     for (method, method_samples) in ["PUT", "GET"].into_iter().zip(samples) {
-        let during_expiry = method_samples
-            .into_iter()
-            .filter(|(sent_at, _)| *sent_at >= first_due);
+        let during_expiry = method_samples.into_iter().filter(|(sent_at, _)| *sent_at >= first_due);
         let mut elapsed: Vec<Duration> = during_expiry.map(|(_, elapsed)| elapsed).collect();
         assert!(
             elapsed.len() > 100,

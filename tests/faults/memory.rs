@@ -116,9 +116,7 @@ async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
         ..put("k", 0)
     };
     assert_all_errors_contain(
-        &client
-            .concurrent_call_errors(2_000, "KV/Put", framed(&again))
-            .await,
+        &client.concurrent_call_errors(2_000, "KV/Put", framed(&again)).await,
         "database space exceeded",
     );
     assert!(member.metric("berth_memory_keys_bytes") <= MEMORY_LIMIT / 4 + 4096);
@@ -131,13 +129,10 @@ async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
     member.store.kill();
     member.store.restart();
     assert_eq!(member.v2_request("DELETE", "big?recursive=true", "").status, 200);
-    let deleted = member
+    let deleted = member.v3_client().ok("kv/deleterange", &json!({"key": base64("k")}));
+    member
         .v3_client()
-        .ok("kv/deleterange", &json!({"key": base64("k")}));
-    member.v3_client().ok(
-        "kv/compaction",
-        &json!({"revision": deleted["header"]["revision"]}),
-    );
+        .ok("kv/compaction", &json!({"revision": deleted["header"]["revision"]}));
     member.v3_client().put("k", &value).unwrap();
     assert_eq!(member.v2_request("PUT", "big/0", &value).status, 201);
 }
@@ -151,10 +146,7 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
         (6_000, "KV/Put", framed(&put("small", 10))),
         (200, "KV/Range", framed(&range("k", ""))),
     ] {
-        assert_eq!(
-            client.concurrent_call_errors(count, method, request).await,
-            [""; 0]
-        );
+        assert_eq!(client.concurrent_call_errors(count, method, request).await, [""; 0]);
     }
     let mut watches = tokio::task::JoinSet::new();
     for _ in 0..500 {
@@ -221,10 +213,7 @@ async fn transaction_operations_work_and_response_size_are_limited() {
         (costly(64), "too many keys"),
         (txn_of(128, range("k", "l")), "more than 64 MiB"),
     ] {
-        assert_all_errors_contain(
-            &client.concurrent_call_errors(1, "KV/Txn", framed(&txn)).await,
-            text,
-        );
+        assert_all_errors_contain(&client.concurrent_call_errors(1, "KV/Txn", framed(&txn)).await, text);
     }
     assert!(
         client
@@ -369,9 +358,7 @@ fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
             "auth/user/add",
             &json!({"name": name, "options": {"no_password": true}}),
         );
-        member
-            .v3_client()
-            .ok("auth/user/grant", &json!({"user": name, "role": "big"}));
+        member.v3_client().ok("auth/user/grant", &json!({"user": name, "role": "big"}));
     }
     assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));
     assert_eq!(send("GET", "users/user0", json!({})).status, 200);

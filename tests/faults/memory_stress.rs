@@ -59,11 +59,7 @@ fn clients() -> Vec<Client> {
         Client::Abandoned(1_500, "Watch/Watch", framed(&watch(vec![b'k'; 60_000]))),
         // Slow readers.
         Client::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
-        Client::Http(
-            20,
-            complete_request("POST /v3/kv/range", everything),
-            ReadMode::Slowly,
-        ),
+        Client::Http(20, complete_request("POST /v3/kv/range", everything), ReadMode::Slowly),
         // Stalled clients that stop sending or never read.
         Client::Http(40, http("PUT /v2/keys/never", 3 << 19, &form), ReadMode::Nothing),
         Client::Http(
@@ -138,16 +134,13 @@ fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand:
     let _entered = runtime.enter();
     let mut tasks = JoinSet::new();
     for client in clients {
-        let (Client::Http(max_count, ..) | Client::Calls(max_count, ..) | Client::Abandoned(max_count, ..)) =
-            *client;
+        let (Client::Http(max_count, ..) | Client::Calls(max_count, ..) | Client::Abandoned(max_count, ..)) = *client;
         let count = random.usize(max_count / 2..=max_count);
         match client {
             Client::Http(_, request, read_mode) => {
                 tasks.extend((0..count).map(|_| send(address, request.clone(), *read_mode)))
             }
-            Client::Calls(_, method, request) => {
-                drop(tasks.spawn(call(address, count, method, request.clone())))
-            }
+            Client::Calls(_, method, request) => drop(tasks.spawn(call(address, count, method, request.clone()))),
             Client::Abandoned(_, method, request) => {
                 drop(tasks.spawn(abandon(address, count, method, request.clone())))
             }
@@ -166,10 +159,7 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
     let (address, value, mut written) = (member.store.address(), "v".repeat(LARGE_VALUE_BYTES), Vec::new());
     for number in 0..rounds(8, 30) {
         member.v3_client().put(&format!("cold/{number}"), &value).unwrap();
-        assert_eq!(
-            member.v2_request("PUT", &format!("cold/{number}"), &value).status,
-            201
-        );
+        assert_eq!(member.v2_request("PUT", &format!("cold/{number}"), &value).status, 201);
     }
     for _ in 0..rounds(2, 30) {
         let revision = std::thread::scope(|scope| {
@@ -187,9 +177,7 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
             })
         });
         // Compact, because a store over its quota rejects puts from every client.
-        member
-            .v3_client()
-            .ok("kv/compaction", &json!({ "revision": revision }));
+        member.v3_client().ok("kv/compaction", &json!({ "revision": revision }));
     }
     eventually("the memory to be released", TIMEOUT, || {
         (member.metric("berth_memory_clients_bytes") < 256 << 10).then_some(())
@@ -207,9 +195,6 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
             member.v2_request("GET", &key, "").json()["node"]["value"] == value,
             "{key}"
         );
-        assert!(
-            member.v3_client().get(&key).unwrap().as_deref() == Some(value),
-            "{key}"
-        );
+        assert!(member.v3_client().get(&key).unwrap().as_deref() == Some(value), "{key}");
     }
 }

@@ -47,9 +47,7 @@ pub(crate) fn read_headers(socket: &mut impl Read) -> String {
 /// Reads one complete response that has a `Content-Length`.
 pub(crate) fn read_response(socket: &mut impl Read) -> String {
     let head = read_headers(socket);
-    let length = head
-        .lines()
-        .find_map(|line| line.strip_prefix("Content-Length: "));
+    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
     let mut body = vec![0; length.unwrap_or("0").trim().parse().unwrap()];
     socket.read_exact(&mut body).unwrap();
     head + &String::from_utf8(body).unwrap()
@@ -73,10 +71,7 @@ pub(crate) fn is_closed(socket: &mut TcpStream) -> bool {
 /// The resident memory of a process, in KiB.
 pub(crate) fn resident_kib(store: &Store) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", store.id())).unwrap();
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"))
-        .unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
@@ -87,19 +82,14 @@ pub(crate) fn connection_count(store: &Store) -> usize {
     let std::net::IpAddr::V4(ip) = store.address().ip() else {
         panic!("{} is not an IPv4 address", store.address());
     };
-    let listen_address = format!(
-        "{:08X}:{:04X}",
-        u32::from_le_bytes(ip.octets()),
-        store.address().port()
-    );
+    let listen_address = format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), store.address().port());
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let remotes = table.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, remote, state, ..] = fields[..] else {
             return None;
         };
-        let is_open =
-            local == listen_address && state != "0A" && fields.get(9).is_some_and(|inode| *inode != "0");
+        let is_open = local == listen_address && state != "0A" && fields.get(9).is_some_and(|inode| *inode != "0");
         is_open.then_some(remote.to_owned())
     });
     remotes.collect::<BTreeSet<String>>().len()
@@ -107,9 +97,7 @@ pub(crate) fn connection_count(store: &Store) -> usize {
 
 /// Waits until the store has closed all client connections.
 pub(crate) fn wait_for_no_connections(store: &Store, description: &str, timeout: Duration) {
-    until(description, timeout, || {
-        (connection_count(store) == 0).then_some(())
-    });
+    until(description, timeout, || (connection_count(store) == 0).then_some(()));
 }
 
 /// Measures the p99 latency of writes and reads on one connection.

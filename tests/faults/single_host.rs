@@ -101,13 +101,7 @@ impl SingleHost {
         self.request_with_content_type(method, target, "application/json", body.as_bytes())
     }
 
-    fn request_with_content_type(
-        &self,
-        method: &str,
-        target: &str,
-        content_type: &str,
-        body: &[u8],
-    ) -> Value {
+    fn request_with_content_type(&self, method: &str, target: &str, content_type: &str, body: &[u8]) -> Value {
         let target = format!("/v1.41{target}");
         let headers = [("Content-Type", content_type)];
         let response = request_unix(&self.engine.socket(), method, &target, &headers, body).unwrap();

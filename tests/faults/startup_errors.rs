@@ -46,11 +46,7 @@ fn port_in_use_error_names_the_flag_and_process() {
     let gateway = ["proxy", "--endpoints", "http://127.0.0.1:1"];
     let free = "127.0.0.1:0";
     for (command, [clients, peers]) in [(&store, [&*address, free]), (&store, [free, &*address])] {
-        let args = [
-            &command[..],
-            &["--listen-client", clients, "--listen-peer", peers],
-        ]
-        .concat();
+        let args = [&command[..], &["--listen-client", clients, "--listen-peer", peers]].concat();
         let flag = if peers == free {
             "--listen-client"
         } else {
@@ -60,10 +56,7 @@ fn port_in_use_error_names_the_flag_and_process() {
         assert_start_fails(&args, &[&expected, "Address already in use"]);
     }
     let expected = format!("--listen-client {address}: process {} (", std::process::id());
-    assert_start_fails(
-        &[&gateway[..], &["--listen-client", &address]].concat(),
-        &[&expected],
-    );
+    assert_start_fails(&[&gateway[..], &["--listen-client", &address]].concat(), &[&expected]);
     // When invoked as `etcd`, the binary uses etcd's flag names.
     let etcd = scratch.join("etcd");
     std::os::unix::fs::symlink(berth().program(), &etcd).unwrap();
@@ -162,9 +155,6 @@ fn corrupt_data_directory_error_suggests_a_remedy() {
     let listen = ["--listen-client", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     assert_start_fails(
         &[&["store", "--data-dir", data.to_str().unwrap()], &listen[..]].concat(),
-        &[
-            "remove this member and add it again, or restore a backup",
-            "is damaged",
-        ],
+        &["remove this member and add it again, or restore a backup", "is damaged"],
     );
 }

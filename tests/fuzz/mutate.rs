@@ -33,9 +33,9 @@ pub(crate) struct Noise(fastrand::Rng);
 impl Noise {
     pub(crate) fn new(target: &str) -> Noise {
         let asked = setting("BERTH_FUZZ_SEED").unwrap_or(0);
-        let named = target.bytes().fold(asked, |sum, byte| {
-            sum.wrapping_mul(0x100_0000_01b3) ^ u64::from(byte)
-        });
+        let named = target
+            .bytes()
+            .fold(asked, |sum, byte| sum.wrapping_mul(0x100_0000_01b3) ^ u64::from(byte));
         Noise(fastrand::Rng::with_seed(named))
     }
 
@@ -101,12 +101,7 @@ pub(crate) struct Mutator<'a> {
 
 impl<'a> Mutator<'a> {
     /// Seeds the mutator with the target's corpus and `extra_seeds`. `dictionary` holds tokens of the input format.
-    pub(crate) fn new(
-        target: &str,
-        more: Vec<Vec<u8>>,
-        words: &'a [&'a [u8]],
-        longest: usize,
-    ) -> Mutator<'a> {
+    pub(crate) fn new(target: &str, more: Vec<Vec<u8>>, words: &'a [&'a [u8]], longest: usize) -> Mutator<'a> {
         let mut seeds: Vec<Vec<u8>> = corpus(target).into_iter().map(|(_, bytes)| bytes).collect();
         seeds.extend(more);
         Mutator {

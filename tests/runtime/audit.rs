@@ -32,8 +32,7 @@ fn every_known_escape_has_its_test() {
         assert!(!tests.trim().is_empty(), "{case} has no test");
         for name in tests.split_whitespace() {
             assert!(
-                text.contains(&format!("#[test]\nfn {name}()"))
-                    || text.contains(&format!("#[test]\n    fn {name}()")),
+                text.contains(&format!("#[test]\nfn {name}()")) || text.contains(&format!("#[test]\n    fn {name}()")),
                 "{case}: there is no test {name}"
             );
         }

@@ -25,13 +25,7 @@ const MASKED_PATHS: &[&str] = &[
 const MASKED_AFTER_DOCKER_20_10: &[&str] = &["/proc/interrupts", "/sys/devices/virtual/powercap"];
 
 /// Paths that are mounted read-only.
-const READ_ONLY_PATHS: &[&str] = &[
-    "/proc/bus",
-    "/proc/fs",
-    "/proc/irq",
-    "/proc/sys",
-    "/proc/sysrq-trigger",
-];
+const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// Parses `mountinfo` into a map from mount point to (mount options, type, superblock options). The topmost mount wins.
 fn parse_mountinfo(text: &str) -> BTreeMap<String, (String, String, String)> {
@@ -65,9 +59,7 @@ fn masked_paths_appear_empty() {
         checked += 1;
         let script = if Path::new(&path).is_dir() {
             // A masked directory is empty and not writable.
-            format!(
-                "ls -A {path} | wc -l 2>/dev/null || ls -A {path}; touch {path}/x 2>/dev/null && echo made; true"
-            )
+            format!("ls -A {path} | wc -l 2>/dev/null || ls -A {path}; touch {path}/x 2>/dev/null && echo made; true")
         } else {
             format!("head -c 1 {path}; true")
         };
@@ -82,10 +74,7 @@ fn masked_paths_appear_empty() {
         &["--security-opt", "systempaths=unconfined"],
         "cat /proc/self/mountinfo",
     );
-    assert!(
-        !parse_mountinfo(&unconfined).contains_key("/proc/keys"),
-        "{unconfined}"
-    );
+    assert!(!parse_mountinfo(&unconfined).contains_key("/proc/keys"), "{unconfined}");
     fixture.finish();
 }
 
@@ -122,8 +111,7 @@ fn read_only_paths_reject_writes() {
         "chmod 777 /sys",
     ] {
         let output = fixture.script(&[], &format!("({script}) 2>/dev/null && echo done; true"));
-        let is_exempt =
-            script.contains("cgroup") && fixture.engine.differs("runc leaves the tmpfs above writable");
+        let is_exempt = script.contains("cgroup") && fixture.engine.differs("runc leaves the tmpfs above writable");
         assert!(output.is_empty() || is_exempt, "{script}: {output}");
     }
     fixture.finish();
@@ -201,10 +189,7 @@ fn container_has_exactly_the_expected_mounts() {
             || mount_point.starts_with("/sys/fs/cgroup")
             || ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf", "/probe"].contains(&mount_point)
     };
-    let others: Vec<&String> = mount_table
-        .keys()
-        .filter(|mount_point| !known(mount_point))
-        .collect();
+    let others: Vec<&String> = mount_table.keys().filter(|mount_point| !known(mount_point)).collect();
     assert!(others.is_empty(), "{others:?}");
     // No mount has shared propagation back to the host.
     let shared = fixture.script(&[], "grep -c shared: /proc/self/mountinfo; true");
@@ -222,12 +207,7 @@ fn devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let (mode, owner) = (fields[0], fields[2]);
             match mode.chars().next() {
-                Some('c' | 'b') => format!(
-                    "{} {mode} {owner} {}{}",
-                    fields[fields.len() - 1],
-                    fields[4],
-                    fields[5]
-                ),
+                Some('c' | 'b') => format!("{} {mode} {owner} {}{}", fields[fields.len() - 1], fields[4], fields[5]),
                 Some('l') => format!("{} -> {}", fields[fields.len() - 3], fields[fields.len() - 1]),
                 _ => format!("{} {}", fields[fields.len() - 1], &mode[..1]),
             }

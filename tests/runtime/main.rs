@@ -91,13 +91,7 @@ impl Fixture {
 
     /// Runs a command in a new container with the probe mounted and returns its stdout.
     fn run_in_container(&self, flags: &[&str], command: &[&str]) -> String {
-        let args = [
-            &["run", "--rm", "-v", &self.probe_mount],
-            flags,
-            &["app"],
-            command,
-        ]
-        .concat();
+        let args = [&["run", "--rm", "-v", &self.probe_mount], flags, &["app"], command].concat();
         self.docker.ok(&args)
     }
 

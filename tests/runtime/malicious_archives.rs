@@ -146,10 +146,7 @@ fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
             "a directory over a link",
             archive(&[link, (DIRECTORY, "l", "", 0o777), (FILE, through, "x", 0o644)]),
         ),
-        (
-            "a mode through a link",
-            archive(&[link, (DIRECTORY, "l/", "", 0o7777)]),
-        ),
+        ("a mode through a link", archive(&[link, (DIRECTORY, "l/", "", 0o7777)])),
         (
             "a file over a link",
             archive(&[(SYMLINK, "l", &secret, 0o777), (FILE, "l", "changed", 0o666)]),
@@ -171,10 +168,7 @@ fn hard_link_cases(outside: &str) -> Vec<MaliciousArchive> {
         ),
         (
             "a hard link through a link",
-            archive(&[
-                (SYMLINK, "l", outside, 0o777),
-                (HARD_LINK, "h", "l/secret", 0o644),
-            ]),
+            archive(&[(SYMLINK, "l", outside, 0o777), (HARD_LINK, "h", "l/secret", 0o644)]),
         ),
     ]
 }
@@ -243,10 +237,7 @@ fn no_imported_archive_reaches_the_host() {
         }
     }
     // Rejected archives leave no image behind, tagged or dangling.
-    assert_eq!(
-        fixture.docker.ok(&["images", "-aq", "--filter", "dangling=true"]),
-        ""
-    );
+    assert_eq!(fixture.docker.ok(&["images", "-aq", "--filter", "dangling=true"]), "");
     assert_eq!(
         fixture.docker.ok(&["run", "--rm", "app", "echo", "unharmed"]),
         "unharmed"
@@ -268,10 +259,7 @@ fn no_copied_archive_reaches_the_host() {
             assert_eq!(snapshot_tree(&outside), before, "{name} to {target}");
         }
     }
-    assert_eq!(
-        fixture.docker.ok(&["exec", "box", "echo", "unharmed"]),
-        "unharmed"
-    );
+    assert_eq!(fixture.docker.ok(&["exec", "box", "echo", "unharmed"]), "unharmed");
     fixture.docker.ok(&["rm", "-f", "box"]);
     fixture.finish();
 }
@@ -304,10 +292,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
     assert_eq!(finished.code, 0, "{}", finished.stderr);
     let script = "for node in /disk /memory; do (/bin/busybox head -c 1 $node > /dev/null) 2>/dev/null && echo opened $node; done; \
                   test -e /dev/disk && echo the images own; true";
-    assert_eq!(
-        fixture.docker.ok(&["run", "--rm", "nodes", "sh", "-c", script]),
-        ""
-    );
+    assert_eq!(fixture.docker.ok(&["run", "--rm", "nodes", "sh", "-c", script]), "");
     fixture.docker.ok(&["rmi", "nodes"]);
     fixture.finish();
 }

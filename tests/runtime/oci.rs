@@ -65,15 +65,7 @@ fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root
     std::fs::copy(program, dir.join("runtimetest")).unwrap();
     let volume = format!("{}:{OCI_DIR}:ro", dir.display());
     let args = [
-        &[
-            "create",
-            "--name",
-            "tested",
-            "--hostname",
-            "tested",
-            "-v",
-            &volume,
-        ],
+        &["create", "--name", "tested", "--hostname", "tested", "-v", &volume],
         flags,
         &["app", PROGRAM, "--path", OCI_DIR],
     ]

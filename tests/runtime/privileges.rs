@@ -6,9 +6,7 @@ use crate::Fixture;
 /// effective, bounding, ambient.
 fn capability_sets(status: &str) -> String {
     let line = |name: &str| {
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("{name}:\t")));
+        let line = status.lines().find_map(|line| line.strip_prefix(&format!("{name}:\t")));
         line.unwrap_or_else(|| panic!("no {name} in {status}"))
             .trim_start_matches('0')
             .to_owned()
@@ -26,10 +24,7 @@ const CAPABILITY_CASES: &[(&[&str], &str)] = &[
     (&["-u", "1234:5678"], "0 0 0 a80425fb 0"),
     (&["--cap-drop", "ALL"], "0 0 0 0 0"),
     (&["--cap-drop", "ALL", "--cap-add", "KILL"], "0 20 20 20 0"),
-    (
-        &["--cap-drop", "ALL", "--cap-add", "KILL", "-u", "app"],
-        "0 0 0 20 0",
-    ),
+    (&["--cap-drop", "ALL", "--cap-add", "KILL", "-u", "app"], "0 0 0 20 0"),
     (
         &["--cap-drop", "MKNOD", "--cap-drop", "NET_RAW"],
         "0 a00405fb a00405fb a00405fb 0",
@@ -54,11 +49,7 @@ fn capability_sets_are_exact() {
         let status = status.replace('\r', "");
         let second = status.rfind("Name:").unwrap();
         assert_eq!(capability_sets(&status), *expected, "{flags:?}");
-        assert_eq!(
-            capability_sets(&status[second..]),
-            *expected,
-            "{flags:?}, a child"
-        );
+        assert_eq!(capability_sets(&status[second..]), *expected, "{flags:?}, a child");
     }
     fixture.finish();
 }
@@ -182,11 +173,7 @@ fn each_container_has_its_own_session_keyring() {
         assert!(output.contains(&id), "{id}: {output}");
         let again = docker.ok(&[&["exec", name], &KEYRING_COMMAND[..]].concat());
         if !fixture.engine.differs("runc creates a new keyring for each exec") {
-            assert_eq!(
-                serial(&output),
-                serial(&again),
-                "an exec joins the container's keyring"
-            );
+            assert_eq!(serial(&output), serial(&again), "an exec joins the container's keyring");
         }
         keyrings.push(serial(&output));
         keyrings.push(serial(&again));

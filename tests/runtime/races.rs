@@ -150,11 +150,7 @@ fn mounts_never_land_on_the_host() {
         ]);
         // The mount is either rejected or created inside the container.
         started += u32::from(finished.code == 0);
-        assert_eq!(
-            fs::read_dir(&outside).unwrap().count(),
-            0,
-            "after {started} starts"
-        );
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "after {started} starts");
     }
     println!("{started} starts in the middle of the race");
     fixture.docker.ok(&["rm", "-f", "box"]);
@@ -233,11 +229,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
     .concat();
     fixture.docker.ok(&args);
     let secret = format!("SECRET={SECRET}");
-    let exec_variants = [
-        &["exec"][..],
-        &["exec", "-u", "app"],
-        &["exec", "-t", "-w", "/tmp"],
-    ];
+    let exec_variants = [&["exec"][..], &["exec", "-u", "app"], &["exec", "-t", "-w", "/tmp"]];
     for exec_args in exec_variants.into_iter().cycle().take(rounds(12, 30)) {
         let args = [exec_args, &["box", "true"]].concat();
         assert_eq!(fixture.docker.run(&args).code, 0, "{args:?}");
@@ -266,8 +258,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
         log.contains("over").then_some(log)
     });
     let is_allowed = |line: &&str| {
-        ALLOWED_FDS.iter().any(|allowed| line.contains(allowed))
-            || ["directory /tmp", "directory /mark"].contains(line)
+        ALLOWED_FDS.iter().any(|allowed| line.contains(allowed)) || ["directory /tmp", "directory /mark"].contains(line)
     };
     let leaks: BTreeSet<&str> = log
         .lines()
@@ -318,12 +309,9 @@ fn ptrace_of_entering_processes_leaks_nothing() {
         return fixture.finish();
     }
     start_container_with_secret(&fixture);
-    let caught = [&[][..], &["--security-opt", "no-new-privileges"]]
-        .map(|flags| trace_entering_processes(&fixture, flags, &[]));
-    assert!(
-        caught.iter().all(|(number, _)| *number > 0),
-        "no process was traced"
-    );
+    let caught =
+        [&[][..], &["--security-opt", "no-new-privileges"]].map(|flags| trace_entering_processes(&fixture, flags, &[]));
+    assert!(caught.iter().all(|(number, _)| *number > 0), "no process was traced");
     println!("{caught:?} processes were traced");
     fixture.docker.ok(&["rm", "-f", "other"]);
     fixture.finish();
@@ -339,10 +327,7 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     let mut victim = Command::new("sleep");
     let quiet = victim.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut victim = quiet.spawn().unwrap();
-    let script = format!(
-        "/probe steal /tmp/enough {}; echo over; exec sleep 1000",
-        victim.id()
-    );
+    let script = format!("/probe steal /tmp/enough {}; echo over; exec sleep 1000", victim.id());
     start_ptrace_container(&fixture, &["sh", "-c", &script]);
     for _ in 0..30 {
         assert_eq!(fixture.docker.run(&["exec", "box", "true"]).code, 0);
@@ -432,16 +417,11 @@ fn the_runtime_runs_from_a_sealed_copy() {
         .ok(&["run", "-d", "--name", "box", "app", "sleep", "1000"]);
     let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let keeper = status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:\t"))
-        .unwrap();
+    let keeper = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let program = fs::read_link(format!("/proc/{keeper}/exe")).unwrap();
     assert!(program.to_string_lossy().starts_with("/memfd:"), "{program:?}");
     // The memfd is permanently sealed, so not even root can write to it.
-    let opened = fs::File::options()
-        .write(true)
-        .open(format!("/proc/{keeper}/exe"));
+    let opened = fs::File::options().write(true).open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
     // The container cannot see the keeper, which is in another PID namespace.
     let listing = fixture.docker.ok(&["exec", "box", "ls", "/proc"]);
@@ -468,9 +448,7 @@ fn container_has_a_private_devpts() {
         .spawn()
         .unwrap();
     until("the other container to start", TIMEOUT, || {
-        let state = fixture
-            .docker
-            .run(&["inspect", "-f", "{{.State.Running}}", "other"]);
+        let state = fixture.docker.run(&["inspect", "-f", "{{.State.Running}}", "other"]);
         (state.stdout == "true\n").then_some(())
     });
     let listed = fixture.script(&["-t"], "ls /dev/pts").replace('\r', "");
@@ -538,10 +516,7 @@ fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
     });
     let pid = fixture.docker.ok(&["inspect", "-f", "{{.State.Pid}}", "box"]);
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let keeper = status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:\t"))
-        .unwrap();
+    let keeper = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let keeper: u32 = keeper.parse().unwrap();
     let (before, start_time) = (cpu_ticks(keeper), Instant::now());
     until("four seconds, three of them after the exit", TIMEOUT, || {

@@ -164,9 +164,9 @@ fn assert_results<'a>(
 
 /// Cases to ignore on the reference daemon, because dockerd 20.10 does not block them in the same way.
 fn ignored_on_reference(fixture: &Fixture) -> &'static [&'static str] {
-    let differs = fixture.engine.differs(
-        "dockerd 20.10 allows io_uring and vsock, and Debian's returns EPERM where newer ones return ENOSYS",
-    );
+    let differs = fixture
+        .engine
+        .differs("dockerd 20.10 allows io_uring and vsock, and Debian's returns EPERM where newer ones return ENOSYS");
     if differs {
         &[
             "io_uring_setup",
@@ -195,9 +195,7 @@ fn seccomp_blocks_every_forbidden_syscall() {
         let results = try_syscalls(&fixture, flags, &calls);
         assert_results(
             &results,
-            BLOCKED_SYSCALLS
-                .iter()
-                .map(|(name, _, expected)| (*name, *expected)),
+            BLOCKED_SYSCALLS.iter().map(|(name, _, expected)| (*name, *expected)),
             |name| ignored.contains(&name),
         );
     }
@@ -292,9 +290,7 @@ fn seccomp_also_applies_to_exec_processes() {
         let results: Vec<String> = output.lines().map(ToOwned::to_owned).collect();
         assert_results(
             &results,
-            BLOCKED_SYSCALLS
-                .iter()
-                .map(|(name, _, expected)| (*name, *expected)),
+            BLOCKED_SYSCALLS.iter().map(|(name, _, expected)| (*name, *expected)),
             |name| ignored.contains(&name),
         );
     }

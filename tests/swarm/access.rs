@@ -45,16 +45,11 @@ fn removed_host_is_disconnected_and_rejected_even_by_a_host_that_was_down() {
         "-sN",
         "http://127.0.0.1:2379/v2/keys/key?wait=true&stream=true&waitIndex=1",
     ]);
-    assert_eq!(
-        endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)),
-        [true; 3]
-    );
+    assert_eq!(endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)), [true; 3]);
     assert!(hosts.process(2).stop().success());
     put(&hosts, 3, "key", "begun");
     let open = [(&mut exec, "exec"), (&mut watch, "watch")].map(|(command, log)| {
-        let process = hosts
-            .lan
-            .on_host(3, || Process::start(command, &hosts.path(3, log)));
+        let process = hosts.lan.on_host(3, || Process::start(command, &hosts.path(3, log)));
         until(log, TIMEOUT, || process.output().contains("begun").then_some(()));
         process
     });
@@ -63,10 +58,7 @@ fn removed_host_is_disconnected_and_rejected_even_by_a_host_that_was_down() {
     for mut process in open {
         process.wait(TIMEOUT);
     }
-    assert_eq!(
-        endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, 3)),
-        [false; 3]
-    );
+    assert_eq!(endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, 3)), [false; 3]);
     hosts.lan.isolate(2);
     hosts.start_host(2, "host2");
     assert_eq!(
@@ -75,10 +67,7 @@ fn removed_host_is_disconnected_and_rejected_even_by_a_host_that_was_down() {
     );
     hosts.lan.heal();
     put(&hosts, 2, "key", "caught-up");
-    assert_eq!(
-        endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)),
-        [false; 3]
-    );
+    assert_eq!(endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)), [false; 3]);
 }
 
 #[test]
@@ -95,12 +84,7 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
     let docker = cluster_socket(&hosts, 1);
     run_sleeper(&docker, "box", "-e constraint:node==host0").ok();
     // The store's client port listens on loopback only; containers can reach the other ports like any machine.
-    for (index, port, is_open) in [
-        (0, 2379, false),
-        (0, 2377, true),
-        (1, 2379, false),
-        (1, 2380, true),
-    ] {
+    for (index, port, is_open) in [(0, 2379, false), (0, 2377, true), (1, 2379, false), (1, 2380, true)] {
         let line = format!("busybox nc {} {port} -e true", hosts.lan.address(index));
         assert_eq!(
             docker.run(&["exec", "box", "sh", "-c", &line]).code == 0,
@@ -109,9 +93,9 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
         );
     }
     let hold = |(port, count)| (0..count).map(move |_| TcpStream::connect(("127.0.0.1", port)).unwrap());
-    let _held: Vec<TcpStream> = hosts.lan.on_host(0, || {
-        [(2377, 700), (2380, 150)].into_iter().flat_map(hold).collect()
-    });
+    let _held: Vec<TcpStream> = hosts
+        .lan
+        .on_host(0, || [(2377, 700), (2380, 150)].into_iter().flat_map(hold).collect());
     assert_eq!(
         endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, 1)),
         [true; 3],
@@ -123,10 +107,7 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
 fn gateway_enforces_host_whitelist_and_host_with_https_listener_cannot_join() {
     need_root();
     let whitelist = &["--host-whitelist", "test,localhost,127.0.0.1"][..];
-    let mut hosts = Hosts::start_with(
-        &berth(),
-        &[whitelist, &[], &[], &["--host-whitelist", "127.0.0.1"]],
-    );
+    let mut hosts = Hosts::start_with(&berth(), &[whitelist, &[], &[], &["--host-whitelist", "127.0.0.1"]]);
     hosts.join_all();
     expect_voters(&hosts, 3);
     let status = |hosts: &Hosts, name: &str| {

@@ -45,10 +45,7 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
         [2, 3].map(|index| endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, index))),
         [[false; 3], [true; 3]]
     );
-    assert!(
-        !can_read_cluster_records(&hosts, &old_key)
-            && can_read_cluster_records(&hosts, &hosts_key(&hosts, 3))
-    );
+    assert!(!can_read_cluster_records(&hosts, &old_key) && can_read_cluster_records(&hosts, &hosts_key(&hosts, 3)));
     assert!(!hosts.path(3, "data/cluster/ca-key.pem").exists());
 
     hosts.berth(0, &["backup", &after]).ok();

@@ -24,9 +24,7 @@ impl FakeClock {
     }
 
     fn go_to_day(&self, day: i64) {
-        self.offset
-            .write_all_at(&(day * 86_400).to_ne_bytes(), 0)
-            .unwrap();
+        self.offset.write_all_at(&(day * 86_400).to_ne_bytes(), 0).unwrap();
     }
 
     /// A wrapper around the berth binary that uses this clock through `LD_PRELOAD`.
@@ -36,10 +34,7 @@ impl FakeClock {
         compiler
             .args(["-shared", "-fPIC", "-o", &format!("{dir}/clock.so")])
             .arg(format!("-DOFFSET=\"{dir}/offset\""))
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/tests/docker_api/shifted_clock.c"
-            ));
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker_api/shifted_clock.c"));
         run(&mut compiler, TIMEOUT).ok();
         let (path, real) = (self.scratch.join("berth"), berth());
         let script = format!(
@@ -95,12 +90,8 @@ fn expect_healthy(hosts: &Hosts, label: &str) {
 /// Keeps the `offline` hosts down while the clock advances through `days`; the others renew their
 /// certificates at each step.
 fn advance_with_hosts_offline(hosts: &mut Hosts, clock: &FakeClock, offline: &[u8], days: &[i64]) {
-    offline
-        .iter()
-        .for_each(|host_index| hosts.process(*host_index).kill());
-    let online: Vec<u8> = (0..4)
-        .filter(|host_index| !offline.contains(host_index))
-        .collect();
+    offline.iter().for_each(|host_index| hosts.process(*host_index).kill());
+    let online: Vec<u8> = (0..4).filter(|host_index| !offline.contains(host_index)).collect();
     for day in days {
         let before: Vec<String> = online
             .iter()

@@ -260,8 +260,7 @@ fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
     hosts.start_host(1, "host1");
     let local_docker = hosts.docker(1).remove(0);
     until("the removal", TIMEOUT, || {
-        (local_docker.ok(&["ps", "-aq"]).is_empty() && local_docker.ok(&["volume", "ls", "-q"]) == kept)
-            .then_some(())
+        (local_docker.ok(&["ps", "-aq"]).is_empty() && local_docker.ok(&["volume", "ls", "-q"]) == kept).then_some(())
     });
 }
 
@@ -310,12 +309,7 @@ fn store_tracks_a_container_in_restart_backoff() {
     });
     // From the fifth restart on, the backoff is longer than a second.
     until("a long restart backoff", TIMEOUT, || {
-        let state = docker.ok(&[
-            "inspect",
-            "-f",
-            "{{.State.Status}} {{ge .RestartCount 5}}",
-            "loop",
-        ]);
+        let state = docker.ok(&["inspect", "-f", "{{.State.Status}} {{ge .RestartCount 5}}", "loop"]);
         (state == "restarting true").then_some(())
     });
     expect_why(&hosts, 0, "loop", "if its host is lost, it moves");
@@ -327,11 +321,7 @@ fn store_tracks_a_container_in_restart_backoff() {
 fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
     let hosts = cluster(2);
     let (docker, partitioned) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
-    let run = |name: &str| {
-        run_sleeper(&docker, name, "-e constraint:node==host0")
-            .ok()
-            .to_owned()
-    };
+    let run = |name: &str| run_sleeper(&docker, name, "-e constraint:node==host0").ok().to_owned();
     run("web");
     let exact_match = run_sleeper(&hosts.docker(0)[0], "web.host0", "").ok().to_owned();
     until("the exact name to win", TIMEOUT, || {
@@ -391,9 +381,7 @@ fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
         // There is no way to observe that the request has reached the old host. If the partition heals first,
         // the new host rejects it.
         let sent = std::time::Instant::now();
-        until("the request", TIMEOUT, || {
-            (sent.elapsed().as_secs() >= 1).then_some(())
-        });
+        until("the request", TIMEOUT, || (sent.elapsed().as_secs() >= 1).then_some(()));
         shell(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");
         assert_ne!(removal.join().unwrap().code, 0);
     });
@@ -408,9 +396,7 @@ fn partitioned_host_does_not_mistake_its_container_for_a_new_one_of_the_same_nam
         .ok()
         .to_owned();
     hosts.lan.isolate(1);
-    partitioned
-        .run(&["stop", &old[..4]])
-        .assert_fails("use 12 digits");
+    partitioned.run(&["stop", &old[..4]]).assert_fails("use 12 digits");
     partitioned
         .run(&["rm", "-f", "web"])
         .assert_fails("does not reach a majority");

@@ -10,24 +10,12 @@ fn cluster_with_a_clone() -> (Hosts, String, String) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 4);
     let join_command = hosts.berth(0, &["up"]).ok().to_owned();
-    let join = [
-        "join",
-        "--drop-keys",
-        join_command.trim_start_matches("berth join "),
-    ];
+    let join = ["join", "--drop-keys", join_command.trim_start_matches("berth join ")];
     for host_index in 1..3 {
         hosts.berth(host_index, &join).ok();
     }
     expect_voters(&hosts, 3);
-    let create = [
-        "create",
-        "--name",
-        "web",
-        "-e",
-        "constraint:node==host2",
-        "app",
-        "true",
-    ];
+    let create = ["create", "--name", "web", "-e", "constraint:node==host2", "app", "true"];
     let id = crate::cluster_socket(&hosts, 0).ok(&create);
     // The engine's data directory contains its host's bridge name and cannot be copied, so create the same
     // container on the clone through the API.
@@ -54,11 +42,7 @@ fn cluster_with_a_clone() -> (Hosts, String, String) {
 /// With `starts_offline`, the clone starts before its network is up.
 fn check_original_keeps_its_identity(starts_offline: bool) {
     let (mut hosts, join_command, id) = cluster_with_a_clone();
-    let join = [
-        "join",
-        "--drop-keys",
-        join_command.trim_start_matches("berth join "),
-    ];
+    let join = ["join", "--drop-keys", join_command.trim_start_matches("berth join ")];
     if starts_offline {
         shell(&hosts, 3, "ip link set eth0 down");
     }
@@ -89,8 +73,7 @@ fn check_original_keeps_its_identity(starts_offline: bool) {
     until("the original at its address", TIMEOUT, || {
         let row = host_list(&hosts, 0).remove(2);
         let members = store_request(&hosts, 0, "GET", "/v2/members", "")?.to_string();
-        let is_right =
-            row["host"]["address"] == "192.0.2.3" && row["silent"].is_null() && row["has_vote"] == true;
+        let is_right = row["host"]["address"] == "192.0.2.3" && row["silent"].is_null() && row["has_vote"] == true;
         (is_right && members.contains("192.0.2.3:2380")).then_some(())
     });
     hosts.berth(3, &join).ok();

@@ -3,8 +3,7 @@
 use berth_harness::{Hosts, need_root, until};
 
 use crate::{
-    TIMEOUT, berth, cluster_socket, expect_why, host_list, host_of, registered_addresses, run_sleeper,
-    running_on,
+    TIMEOUT, berth, cluster_socket, expect_why, host_list, host_of, registered_addresses, run_sleeper, running_on,
 };
 
 /// moby/moby#24103: new or returning hosts stayed empty, so users scripted service restarts.
@@ -40,12 +39,7 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     assert!(hosts.berth(0, &["hosts"]).ok().contains("drained"));
     docker.ok(&["stop", "db"]);
     hosts.berth(0, &["drain", "host1"]).ok();
-    assert!(
-        hosts
-            .berth(0, &["drain", "nobody"])
-            .stderr
-            .contains("nobody not found")
-    );
+    assert!(hosts.berth(0, &["drain", "nobody"]).stderr.contains("nobody not found"));
 
     hosts.berth(0, &["drain", "--undo", "host1"]).ok();
     let planned = hosts.berth(0, &["rebalance", "--dry-run"]).ok().to_owned();
@@ -68,9 +62,7 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
 
     // A host that leaves keeps its containers, and the cluster does not start duplicates of them.
     hosts.berth(1, &["leave"]).ok();
-    until("one host", TIMEOUT, || {
-        (host_list(&hosts, 0).len() == 1).then_some(())
-    });
+    until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     run_sleeper(&docker, "web", "-p 8080:80").ok();
     assert_eq!(running_on(&hosts, 1), ["web"]);
 }

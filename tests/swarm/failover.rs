@@ -30,9 +30,7 @@ fn cluster(first: u8) -> Hosts {
 
 fn activate_all(hosts: &Hosts) {
     for host_index in 0..3 {
-        hosts
-            .berth(0, &["drain", "--undo", &format!("host{host_index}")])
-            .ok();
+        hosts.berth(0, &["drain", "--undo", &format!("host{host_index}")]).ok();
     }
 }
 
@@ -46,11 +44,7 @@ fn expect_standby(hosts: &Hosts, name: &str) {
     expect_why(hosts, 0, name, "keeps its image ready");
     until(&format!("the image of {name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
-            *host_index != current_host
-                && hosts.docker(*host_index)[0]
-                    .run(&["image", "inspect", &image])
-                    .code
-                    == 0
+            *host_index != current_host && hosts.docker(*host_index)[0].run(&["image", "inspect", &image]).code == 0
         })
     });
 }
@@ -63,10 +57,7 @@ fn started_at(docker: &DockerCli, name: &str) -> String {
 fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     until(&format!("{name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
-            *host_index != lost
-                && running_on(hosts, *host_index)
-                    .iter()
-                    .any(|running| running == name)
+            *host_index != lost && running_on(hosts, *host_index).iter().any(|running| running == name)
         })
     })
 }
@@ -102,14 +93,7 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     let id = docker.ok(&text.split(' ').collect::<Vec<_>>());
     docker.ok(&["rename", "old", "web"]);
     docker.ok(&["update", "--restart", "always", "--pids-limit", "77", "web"]);
-    let assigned_port = |docker: &DockerCli| {
-        docker
-            .ok(&["port", "web", "81"])
-            .lines()
-            .next()
-            .unwrap()
-            .to_owned()
-    };
+    let assigned_port = |docker: &DockerCli| docker.ok(&["port", "web", "81"]).lines().next().unwrap().to_owned();
     let port = assigned_port(&docker);
     run_others(&docker);
     activate_all(&hosts);
@@ -172,16 +156,9 @@ fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
         (names.lines().count() == 4 && networks.is_empty()).then_some(())
     });
     assert_eq!(running_on(hosts, 0), ["db", "pinned"]);
-    expect_listed(
-        &docker,
-        &["-a", "--format", "{{.Names}} {{.Status}}"],
-        &["job Exited"],
-    );
+    expect_listed(&docker, &["-a", "--format", "{{.Names}} {{.Status}}"], &["job Exited"]);
     assert_eq!(
-        (
-            host_of(&docker, "web"),
-            registered_addresses(hosts, 1, "web").len()
-        ),
+        (host_of(&docker, "web"), registered_addresses(hosts, 1, "web").len()),
         (web_host, 2)
     );
 }
@@ -206,10 +183,7 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
     // host0 is the Raft leader and runs the scheduler.
     hosts.lan.isolate(0);
     let refused = run_sleeper(&minority, "new", "");
-    assert!(
-        refused.stderr.contains("it needs host1 or host2 back"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("it needs host1 or host2 back"), "{refused:?}");
     run_sleeper(&majority, "meanwhile", "").ok();
     let host_index = expect_elsewhere(&hosts, 0, "web");
     expect_why(
@@ -301,9 +275,7 @@ fn failover_completes_within_seconds() {
         hosts.power_off(lost);
         host_index = until("web's new address", TIMEOUT, || {
             let addresses = registered_addresses(&hosts, (lost + 1) % 3, "web");
-            (0..3).find(|host_index| {
-                *host_index != lost && addresses == [format!("192.0.2.{}:8080", host_index + 1)]
-            })
+            (0..3).find(|host_index| *host_index != lost && addresses == [format!("192.0.2.{}:8080", host_index + 1)])
         });
         times.push(started.elapsed());
         assert_eq!(running_on(&hosts, host_index), ["web"]);
@@ -318,9 +290,6 @@ fn failover_completes_within_seconds() {
     let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
     println!("{} losses: median {median:?}, worst {worst:?}", times.len());
     // Apply the strict limits only in a full run: one sample taken alongside other tests gives no meaningful median.
-    let limits = rounds(
-        (TIMEOUT, TIMEOUT),
-        (Duration::from_secs(10), Duration::from_secs(15)),
-    );
+    let limits = rounds((TIMEOUT, TIMEOUT), (Duration::from_secs(10), Duration::from_secs(15)));
     assert!(median <= limits.0 && worst <= limits.1, "{times:?}");
 }

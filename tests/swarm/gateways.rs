@@ -19,9 +19,7 @@ fn gateway_switches_from_a_partitioned_member_and_closes_its_connections() {
         .trim_start_matches("host")
         .parse()
         .unwrap();
-    let mut watch = hosts
-        .lan
-        .on_host(3, || TcpStream::connect("127.0.0.1:2379").unwrap());
+    let mut watch = hosts.lan.on_host(3, || TcpStream::connect("127.0.0.1:2379").unwrap());
     watch.set_read_timeout(Some(TIMEOUT)).unwrap();
     watch
         .write_all(b"GET /v2/keys/never?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n")

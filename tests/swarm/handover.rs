@@ -29,9 +29,7 @@ fn compose_up(hosts: &Hosts, host_index: u8, file: &str) {
 fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    let port_holder = hosts
-        .lan
-        .on_host(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
+    let port_holder = hosts.lan.on_host(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
     run_sleeper(&docker, "web", "--restart always -p 8000:80").ok();
     assert_eq!(host_of(&docker, "web"), 1);
     let started = || docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", "web"]);
@@ -171,10 +169,7 @@ services:
             .ok(&["network", "ls", "-qf", "name=shop"])
             .is_empty()
     };
-    let other = [0, 2]
-        .into_iter()
-        .find(|host_index| !has_network(host_index))
-        .unwrap();
+    let other = [0, 2].into_iter().find(|host_index| !has_network(host_index)).unwrap();
     cluster_socket(&hosts, other).ok(&["network", "rm", "shop_default"]);
     hosts.lan.heal();
     hosts.start_host(1, "host1");
@@ -251,22 +246,11 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
     docker.ok(&["network", "connect", "front", "web"]);
     expect_why(&hosts, 0, "web", "where the subnet of network back is free");
     let drained = hosts.berth(0, &["drain", "host1"]);
-    assert!(
-        drained.code == 1 && drained.stdout.contains("overlap"),
-        "{drained:?}"
-    );
+    assert!(drained.code == 1 && drained.stdout.contains("overlap"), "{drained:?}");
     let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
     assert_eq!(networks, "other");
     // A failed `network connect` leaves an unused network unchanged.
-    target.ok(&[
-        "run",
-        "-d",
-        "--name=two",
-        "--stop-signal=KILL",
-        "app",
-        "sleep",
-        "10000",
-    ]);
+    target.ok(&["run", "-d", "--name=two", "--stop-signal=KILL", "app", "sleep", "10000"]);
     hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.7.0.0/24", "unused"]);
     target.ok(&["network", "create", "--subnet=10.7.0.0/24", "third"]);
     cluster_socket(&hosts, 1)

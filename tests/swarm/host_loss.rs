@@ -28,9 +28,8 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
             "1000",
         ]);
     }
-    let list_containers = |hosts: &Hosts, host_index: u8| {
-        hosts.cluster(host_index)[0].ok(&["ps", "--format", "{{.Names}} {{.Status}}"])
-    };
+    let list_containers =
+        |hosts: &Hosts, host_index: u8| hosts.cluster(host_index)[0].ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
     expect_voters(&hosts, 3);
     until("the containers of all hosts", TIMEOUT, || {
         let rows = host_list(&hosts, 0);
@@ -41,12 +40,7 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     // Listing must not wait for the 5 s timeout that applies to requests for a single container.
     assert!(time < Duration::from_secs(5), "ps took {time:?}");
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
-    assert!(
-        hosts.cluster(0)[0]
-            .run(&["logs", "web2"])
-            .stderr
-            .contains("host2")
-    );
+    assert!(hosts.cluster(0)[0].run(&["logs", "web2"]).stderr.contains("host2"));
     let why = hosts.berth(0, &["why", "web2"]).stdout;
     assert!(why.contains("respond"), "{why}");
     hosts.process(2).signal(Signal::SIGCONT);
@@ -146,10 +140,7 @@ fn a_join_counts_and_keeps_v3_keys_and_static_services() {
     };
     etcdctl(0, &["put", "taken", "first"]);
     // Write more keys than fit in one page.
-    for key in (0..33)
-        .map(|number| format!("key{number}"))
-        .chain(["taken".to_owned()])
-    {
+    for key in (0..33).map(|number| format!("key{number}")).chain(["taken".to_owned()]) {
         etcdctl(1, &["put", &key, "second"]);
     }
     put(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
@@ -185,9 +176,7 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
         hosts.docker(1)[0].ok(&["ps"]).contains("web"),
         "the host's containers keep running"
     );
-    until("two hosts", TIMEOUT, || {
-        (host_list(&hosts, 0).len() == 2).then_some(())
-    });
+    until("two hosts", TIMEOUT, || (host_list(&hosts, 0).len() == 2).then_some(()));
     // The leaving host is either the only voter or one of two.
     hosts.berth(0, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
@@ -311,25 +300,15 @@ fn failed_gateway_promotions_do_not_block_the_next_candidate() {
     expect_voters(&hosts, 3);
     let mut gateways = host_list(&hosts, 0).split_off(3);
     gateways.sort_by_key(|row| (row["host"]["since"].as_u64(), row["host"]["id"].to_string()));
-    let number =
-        |row: &serde_json::Value| -> u8 { row["host"]["name"].as_str().unwrap()[4..].parse().unwrap() };
+    let number = |row: &serde_json::Value| -> u8 { row["host"]["name"].as_str().unwrap()[4..].parse().unwrap() };
     let [blocked, lost, last] = [0, 1, 2].map(|host_index| number(&gateways[host_index]));
-    crate::shell(
-        &hosts,
-        blocked,
-        "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT",
-    );
+    crate::shell(&hosts, blocked, "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT");
     // Simulate a gateway that lost power just after it was added as a member.
     hosts.power_off(lost);
     hosts
         .berth(
             0,
-            &[
-                "member",
-                "add",
-                "lost",
-                &format!("https://192.0.2.{}:2380", lost + 1),
-            ],
+            &["member", "add", "lost", &format!("https://192.0.2.{}:2380", lost + 1)],
         )
         .ok();
     hosts.power_off(2);
@@ -406,8 +385,7 @@ fn member_finds_the_leader_after_both_change_address() {
     });
     hosts.start_host(0, "host0");
     until("the new address of host0", 2 * TIMEOUT, || {
-        let is_back =
-            |row: &serde_json::Value| row["host"]["address"] == "192.0.2.101" && row["silent"].is_null();
+        let is_back = |row: &serde_json::Value| row["host"]["address"] == "192.0.2.101" && row["silent"].is_null();
         host_list(&hosts, 2).iter().any(is_back).then_some(())
     });
 }

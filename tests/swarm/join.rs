@@ -39,10 +39,7 @@ fn docker_swarm_init_join_and_leave_work() {
     let leave_output = hosts.docker(1)[0].ok(&["swarm", "leave"]);
     assert!(leave_output.contains("left the swarm"), "{leave_output}");
     let after_leave = hosts.docker(1)[0].run(&["node", "ls"]);
-    assert!(
-        after_leave.stderr.contains("not a swarm manager"),
-        "{after_leave:?}"
-    );
+    assert!(after_leave.stderr.contains("not a swarm manager"), "{after_leave:?}");
 }
 
 /// Covers k3s#532 (two Raspberry Pis with the default hostname) and moby/moby#34635 (the address in the token).
@@ -85,10 +82,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     refused(&["join", "nonsense"], "copy the whole line that berth up prints");
     let old = join_token(&hosts, 0, &[]);
     let new = join_token(&hosts, 0, &["--new-token"]);
-    refused(
-        &["join", &old],
-        "berth up on a host of the cluster prints a new one",
-    );
+    refused(&["join", &old], "berth up on a host of the cluster prints a new one");
     // The right secret with another CA's fingerprint: the TLS handshake fails, so the secret is not sent.
     let mut foreign = BASE64_URL_SAFE_NO_PAD
         .decode(new.strip_prefix("berth-").unwrap())
@@ -98,10 +92,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     refused(&["join", &foreign], "is outdated or for another cluster");
     // moby/moby#27647: an advertised address that no local interface has is accepted only if the cluster can
     // connect back to it.
-    refused(
-        &["join", "--advertise-addr", "192.0.2.77", &new],
-        "--advertise-addr",
-    );
+    refused(&["join", "--advertise-addr", "192.0.2.77", &new], "--advertise-addr");
     let namespace = hosts.lan.host(1);
     let reject_rule = |action: &str, port: &str| {
         let args = [
@@ -138,8 +129,7 @@ fn host_with_an_expired_certificate_gets_a_new_one() {
             .then_some(())
     });
     let dir = hosts.path(1, "data/cluster");
-    let host: serde_json::Value =
-        serde_json::from_slice(&std::fs::read(dir.join("host.json")).unwrap()).unwrap();
+    let host: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("host.json")).unwrap()).unwrap();
     let id = host["id"].as_str().unwrap().to_owned();
     assert!(hosts.process(1).stop().success());
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
@@ -163,10 +153,7 @@ fn expired_identity(id: &str, ca_cert: &str, ca_key: &str) -> String {
     let now = time::OffsetDateTime::now_utc();
     let mut params = CertificateParams::new(vec!["host.berth.internal".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, id);
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.not_before = now - time::Duration::minutes(30);
     params.not_after = now - time::Duration::minutes(1);
     let issuer = Issuer::from_ca_cert_pem(ca_cert, KeyPair::from_pem(ca_key).unwrap()).unwrap();
@@ -182,9 +169,7 @@ fn join_that_fails_after_admission_leaves_no_host_record() {
     let token = join_token(&hosts, 0, &["--advertise-addr", "192.0.2.77"]);
     let refused = hosts.berth(1, &["join", &token, "--remote-addr", "192.0.2.1"]);
     refused.assert_fails("192.0.2.77:2377");
-    until("one host", TIMEOUT, || {
-        (host_list(&hosts, 0).len() == 1).then_some(())
-    });
+    until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     assert!(host_list(&hosts, 1).is_empty());
     put(&hosts, 1, "own", "store");
     hosts
@@ -201,9 +186,7 @@ fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
         std::fs::remove_dir_all(hosts.path(1, dir)).unwrap();
     }
     hosts.start_host(1, "host1");
-    hosts
-        .berth(1, &["join", &token])
-        .assert_fails("berth hosts rm host1");
+    hosts.berth(1, &["join", &token]).assert_fails("berth hosts rm host1");
     assert_eq!(host_list(&hosts, 0).len(), 3);
     hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
     hosts.berth(1, &["join", &token]).ok();
@@ -255,23 +238,8 @@ fn secret_files_are_root_only_and_backups_encrypted_until_an_outdated_host_joins
         assert!(std::fs::read_to_string(&path).unwrap().contains(secret), "{name}");
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600, "{name}");
     }
-    let backup = || {
-        request(
-            "127.0.0.1:2379".parse().unwrap(),
-            "GET",
-            "/berth/backup",
-            &[],
-            b"",
-        )
-    };
-    let is_plaintext = || {
-        hosts
-            .lan
-            .on_host(0, backup)
-            .unwrap()
-            .text()
-            .contains("sesame4711")
-    };
+    let backup = || request("127.0.0.1:2379".parse().unwrap(), "GET", "/berth/backup", &[], b"");
+    let is_plaintext = || hosts.lan.on_host(0, backup).unwrap().text().contains("sesame4711");
     assert!(!is_plaintext());
     let outdated = r#"value={"format":1,"id":"01d","name":"old","address":"127.0.0.1","port":1}"#;
     cluster_key_request(&hosts, "PUT", "hosts/01d", outdated);

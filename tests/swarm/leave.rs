@@ -3,8 +3,8 @@
 use berth_harness::{Hosts, request_unix, until};
 
 use crate::{
-    TIMEOUT, cluster, cluster_socket, expect_key, expect_listed, expect_lost, expect_why, host_list, put,
-    run_sleeper, running_on, schedule_only_on, store_request,
+    TIMEOUT, cluster, cluster_socket, expect_key, expect_listed, expect_lost, expect_why, host_list, put, run_sleeper,
+    running_on, schedule_only_on, store_request,
 };
 
 fn join(hosts: &Hosts, host_index: u8, cluster: u8) {
@@ -19,9 +19,7 @@ fn unsynced_host_does_not_assume_it_is_the_last_host() {
     run_sleeper(&cluster_socket(&hosts, 0), "web", "-e constraint:node==host1").ok();
     hosts.power_off(3);
     hosts.start_host(3, "host3");
-    hosts
-        .berth(3, &["leave"])
-        .assert_fails("the host stays in its cluster");
+    hosts.berth(3, &["leave"]).assert_fails("the host stays in its cluster");
     hosts.lan.heal();
     hosts.berth(3, &["leave"]).ok();
     assert!(hosts.process(0).stop().success());
@@ -42,9 +40,7 @@ fn last_host_keeps_its_keys_after_joining_and_leaving_another_cluster() {
     join(&hosts, 1, 0);
     until("host1 to be a member", TIMEOUT, || {
         let rows = host_list(&hosts, 0);
-        rows.iter()
-            .all(|row| row["host"]["is_member"] == true)
-            .then_some(())
+        rows.iter().all(|row| row["host"]["is_member"] == true).then_some(())
     });
     put(&hosts, 1, "precious", "2");
     let leave_output = hosts.berth(1, &["leave"]);
@@ -197,11 +193,7 @@ fn keys_that_are_written_during_a_join_are_kept() {
         let joining = scope.spawn(|| {
             hosts.berth(
                 1,
-                &[
-                    "join",
-                    "--keep-keys",
-                    join_command.trim_start_matches("berth join "),
-                ],
+                &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
             )
         });
         let numbers = (0..10_000).take_while(|_| !joining.is_finished());
@@ -213,10 +205,7 @@ fn keys_that_are_written_during_a_join_are_kept() {
     });
     assert!(!written.is_empty());
     for key in written {
-        assert!(
-            crate::store_request(&hosts, 0, "GET", &key, "").is_some(),
-            "{key}"
-        );
+        assert!(crate::store_request(&hosts, 0, "GET", &key, "").is_some(), "{key}");
     }
 }
 
@@ -246,10 +235,7 @@ fn join_and_leave_fail_without_changes_on_a_full_disk() {
     join(&hosts, 1, 0);
     let members = || hosts.berth(0, &["member", "list"]).ok().lines().count();
     until("host1 to be a member", TIMEOUT, || {
-        (host_list(&hosts, 1)
-            .iter()
-            .all(|row| row["host"]["is_member"] == true))
-        .then_some(())
+        (host_list(&hosts, 1).iter().all(|row| row["host"]["is_member"] == true)).then_some(())
     });
     let before = members();
     hosts.set_free_space(1, 0);
@@ -294,26 +280,12 @@ fn directory_ttl_survives_a_join() {
     hosts
         .berth(
             1,
-            &[
-                "join",
-                "--keep-keys",
-                join_command.trim_start_matches("berth join "),
-            ],
+            &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
         )
         .ok();
-    let session = store_request(
-        &hosts,
-        0,
-        "GET",
-        "/v2/keys/session?recursive=true&quorum=true",
-        "",
-    )
-    .unwrap();
+    let session = store_request(&hosts, 0, "GET", "/v2/keys/session?recursive=true&quorum=true", "").unwrap();
     let inner = &session["node"]["nodes"][0];
-    assert!(
-        session["node"]["ttl"].is_u64() && inner["ttl"].is_u64(),
-        "{session}"
-    );
+    assert!(session["node"]["ttl"].is_u64() && inner["ttl"].is_u64(), "{session}");
     assert_eq!(inner["nodes"][0]["value"], "b");
     let second = store_request(&hosts, 0, "GET", "/v2/keys/both/second", "").unwrap();
     assert!(second["node"]["ttl"].is_u64(), "{second}");

@@ -4,9 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{
-    CommandOutput, DockerCli, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until,
-};
+use berth_harness::{CommandOutput, DockerCli, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
 
 use crate::{TIMEOUT, berth, cluster_socket, expect_key, host_list, host_of, put, run_sleeper, timed};
 
@@ -39,17 +37,12 @@ struct Operator<'a> {
 impl Operator<'_> {
     /// Runs a shell script in which `berth` talks to the first host.
     fn shell(&self, line: &str) -> CommandOutput {
-        let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_berth"))
-            .parent()
-            .unwrap();
+        let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_berth")).parent().unwrap();
         let mut command = Command::new("bash");
         command
             .args(["-ec", line])
             .env_clear()
-            .env(
-                "PATH",
-                format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()),
-            )
+            .env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()))
             .env("HOME", self.home.path())
             .env(
                 "BERTH_HOST",
@@ -103,9 +96,8 @@ fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
 
 fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
     let create = create.replace("-config config", "-config strict");
-    let line = format!(
-        "{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box"
-    );
+    let line =
+        format!("{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box");
     operator.shell(&line).assert_fails("accept no unknown host key");
 }
 
@@ -121,11 +113,7 @@ fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
         .shell("grep -oE '[A-Za-z0-9+/=]{200,}' arguments | base64 -d")
         .stdout;
     let token = operator.shell("berth up | cut -c12-60");
-    assert!(
-        commands.contains("berth join")
-            && !commands.contains(token.ok())
-            && !commands.contains("storage=ssd")
-    );
+    assert!(commands.contains("berth join") && !commands.contains(token.ok()) && !commands.contains("storage=ssd"));
 }
 
 /// docker/machine#1890: without a working key, `create` hung forever.
@@ -136,11 +124,7 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
             "Permission denied (publickey",
             "--generic-ssh-key",
         ),
-        (
-            "--generic-ssh-key missing",
-            "--generic-ssh-key missing",
-            "No such file",
-        ),
+        ("--generic-ssh-key missing", "--generic-ssh-key missing", "No such file"),
         (
             "--generic-ssh-key key --generic-ssh-user guest",
             "sudo: a password is required",
@@ -188,10 +172,7 @@ fn expect_commands(operator: &Operator<'_>) {
             "eval $(berth machine env box); berth machine active; eval $(berth machine env -u); echo $DOCKER_HOST-",
             "box\n-",
         ),
-        (
-            "eval docker $(berth machine config box) ps -q --filter name=none",
-            "",
-        ),
+        ("eval docker $(berth machine config box) ps -q --filter name=none", ""),
         (
             "berth machine ls --filter label=storage=ssd -f '{{.Name}} {{.DriverName}} {{.State}} {{.URL}}'",
             "box generic Running tcp://192.0.2.2:2376",
@@ -268,8 +249,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
             .contains("already exists")
     );
     run_sleeper(&cluster_socket(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
-    let started =
-        "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
+    let started = "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
     let before = operator.shell(started).ok().to_owned();
     expect_commands(&operator);
     operator.shell("berth machine upgrade box").ok();
@@ -282,15 +262,8 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
         operator.shell("berth machine rm -y box").ok(),
         "Successfully removed box"
     );
-    until("one host", TIMEOUT, || {
-        (host_list(&hosts, 0).len() == 1).then_some(())
-    });
-    assert_eq!(
-        fs::read_dir(operator.home.join(".berth/machines"))
-            .unwrap()
-            .count(),
-        0
-    );
+    until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
+    assert_eq!(fs::read_dir(operator.home.join(".berth/machines")).unwrap().count(), 0);
     drop(cleanup);
     Leftovers::of(&[&cgroup]).expect_none();
 }
@@ -311,14 +284,10 @@ fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
         });
     };
     expect_log("started");
-    let stopped =
-        operator.shell("berth machine stop host1; berth machine status host1; berth machine stop host1");
+    let stopped = operator.shell("berth machine stop host1; berth machine status host1; berth machine stop host1");
     assert_eq!(stopped.ok(), "Stopped");
     let refused = operator.shell("berth machine ssh host1 true");
-    assert!(
-        refused.stderr.contains("berth machine start host1"),
-        "{refused:?}"
-    );
+    assert!(refused.stderr.contains("berth machine start host1"), "{refused:?}");
     operator.shell("berth machine restart host1").ok();
     expect_log("started stopped started");
     operator.shell("berth machine restart host1").ok();
@@ -332,9 +301,7 @@ fn expect_failed_vm_is_cleaned_up(operator: &Operator<'_>) {
         ("--qemu-image none", "No such file"),
         ("--qemu-image .", "qemu"),
     ] {
-        let refused = operator.shell(&format!(
-            "berth machine create -d qemu --local-dir machines {flags} vm"
-        ));
+        let refused = operator.shell(&format!("berth machine create -d qemu --local-dir machines {flags} vm"));
         assert!(
             refused.code == 1 && refused.stderr.contains(expected_error),
             "{refused:?}"
@@ -371,8 +338,7 @@ fn local_machines_form_a_cluster_on_one_host() {
             .ok(),
         "yes"
     );
-    let copied =
-        "echo x > file; berth machine scp file host1:/run/file; berth machine ssh host1 cat /run/file";
+    let copied = "echo x > file; berth machine scp file host1:/run/file; berth machine ssh host1 cat /run/file";
     assert_eq!(operator.shell(copied).ok(), "x");
     let docker = cluster_socket(&hosts, 0);
     run_sleeper(
@@ -401,6 +367,8 @@ fn local_machines_form_a_cluster_on_one_host() {
     assert_ne!(host_of(&docker, "web"), 2);
     operator.shell("berth machine rm -y host1").ok();
     expect_key(&hosts, 0, "shared", "yes");
-    let leftovers = operator.shell("ls machines; ip -o link | grep -c berth-m || true; find /sys/fs/cgroup -maxdepth 2 -name 'berth-host[12]-*'");
+    let leftovers = operator.shell(
+        "ls machines; ip -o link | grep -c berth-m || true; find /sys/fs/cgroup -maxdepth 2 -name 'berth-host[12]-*'",
+    );
     assert_eq!(leftovers.ok(), "0");
 }

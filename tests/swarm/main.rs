@@ -48,9 +48,9 @@ fn berth() -> Berth {
 fn store_request(hosts: &Hosts, host_index: u8, method: &str, target: &str, body: &str) -> Option<Value> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let address = "127.0.0.1:2379".parse().unwrap();
-    let response = hosts.lan.on_host(host_index, || {
-        request(address, method, target, &form, body.as_bytes())
-    });
+    let response = hosts
+        .lan
+        .on_host(host_index, || request(address, method, target, &form, body.as_bytes()));
     response
         .ok()
         .filter(|response| response.status < 300)
@@ -95,10 +95,7 @@ fn expect_voters(hosts: &Hosts, count: usize) {
     eventually(&format!("{count} voters"), TIMEOUT, || {
         let members = store_request(hosts, 0, "GET", "/berth/members", "")?;
         let members = members["members"].as_array()?.clone();
-        let voters = members
-            .iter()
-            .filter(|member| member["isLearner"] == false)
-            .count();
+        let voters = members.iter().filter(|member| member["isLearner"] == false).count();
         (voters == count).then_some(())
     });
 }
@@ -113,7 +110,8 @@ fn cluster(count: u8) -> Hosts {
 }
 
 /// A shell script that blocks a member's Raft peer port and leaves its other ports open.
-const BLOCK_PEER_PORT: &str = "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
+const BLOCK_PEER_PORT: &str =
+    "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
 
 /// Runs a shell script in a host's network namespace.
 fn shell(hosts: &Hosts, host_index: u8, script: &str) {
@@ -151,26 +149,16 @@ fn run_sleeper(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
 /// Runs `work` with all other hosts paused, so that new containers land on this host. A soft constraint is
 /// unreliable on a busy machine.
 fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) -> T {
-    let others =
-        (0..u8::try_from(host_list(hosts, host_index).len()).unwrap()).filter(|other| *other != host_index);
+    let others = (0..u8::try_from(host_list(hosts, host_index).len()).unwrap()).filter(|other| *other != host_index);
     let set_others = |availability: &str| {
         for other in others.clone() {
             // Equivalent to `docker node update`, without spawning the CLI.
-            let (socket, node) = (
-                hosts.path(host_index, "cluster.sock"),
-                format!("/nodes/host{other}"),
-            );
+            let (socket, node) = (hosts.path(host_index, "cluster.sock"), format!("/nodes/host{other}"));
             let mut inspected = request_unix(&socket, "GET", &node, &[], b"").unwrap().json();
             inspected["Spec"]["Availability"] = availability.into();
             let target = format!("{node}/update?version={}", inspected["Version"]["Index"]);
-            let response = request_unix(
-                &socket,
-                "POST",
-                &target,
-                &[],
-                inspected["Spec"].to_string().as_bytes(),
-            )
-            .unwrap();
+            let response =
+                request_unix(&socket, "POST", &target, &[], inspected["Spec"].to_string().as_bytes()).unwrap();
             assert_eq!(response.status, 200, "{}", response.text());
         }
     };
@@ -183,9 +171,7 @@ fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) 
 /// Runs `berth` on a host, against the cluster socket.
 fn berth_on_cluster_socket(hosts: &Hosts, host_index: u8, arguments: &[&str]) -> CommandOutput {
     let socket = format!("unix://{}", hosts.path(host_index, "cluster.sock").display());
-    let mut command = hosts
-        .binary()
-        .command(&[&["--host", &socket], arguments].concat());
+    let mut command = hosts.binary().command(&[&["--host", &socket], arguments].concat());
     hosts
         .lan
         .on_host(host_index, || berth_harness::run(&mut command, 2 * TIMEOUT))
@@ -213,10 +199,7 @@ fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
 fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
     until(&format!("{expected:?} in docker ps"), TIMEOUT, || {
         let rows = docker.ok(&[&["ps"], flags].concat());
-        expected
-            .iter()
-            .all(|fragment| rows.contains(fragment))
-            .then_some(rows)
+        expected.iter().all(|fragment| rows.contains(fragment)).then_some(rows)
     })
 }
 
@@ -233,14 +216,8 @@ fn expect_why(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
 
 /// The addresses registered under `/services/<service>`.
 fn registered_addresses(hosts: &Hosts, host_index: u8, service: &str) -> Vec<String> {
-    let response = store_request(
-        hosts,
-        host_index,
-        "GET",
-        &format!("/v2/keys/services/{service}"),
-        "",
-    )
-    .unwrap_or_default();
+    let response =
+        store_request(hosts, host_index, "GET", &format!("/v2/keys/services/{service}"), "").unwrap_or_default();
     let nodes = response["node"]["nodes"].as_array().into_iter().flatten();
     nodes
         .filter_map(|node| node["value"].as_str().map(str::to_owned))

@@ -20,12 +20,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
     let mut hosts = cluster(3);
     let [first, second, last] = [0, 1, 2].map(|host_index| cluster_socket(&hosts, host_index));
     last.ok(&["volume", "create", "data"]);
-    run_with_data_volume(
-        &last,
-        &["-e", "constraint:node==host2"],
-        "echo rows > /data/table",
-    )
-    .ok();
+    run_with_data_volume(&last, &["-e", "constraint:node==host2"], "echo rows > /data/table").ok();
     first.ok(&["volume", "create", "data"]);
     assert_eq!(hosts.docker(0)[0].ok(&["volume", "ls", "-q"]), "");
     assert_eq!(run_with_data_volume(&first, &[], "cat /data/table").ok(), "rows");
@@ -111,16 +106,14 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
         ])
     };
     local_docker.ok(&["create", "--name", "base", "app", "true"]);
-    let build =
-        |number: u8| local_docker.ok(&["commit", "-c", &format!("ENV VERSION={number}"), "base", "site"]);
+    let build = |number: u8| local_docker.ok(&["commit", "-c", &format!("ENV VERSION={number}"), "base", "site"]);
     let old = build(1);
     assert_eq!(version(&first), "1");
     let new = build(2);
     // The other hosts learn about a new image after a short delay.
     let expect_image = |id: &str| {
         until("the tag to move", TIMEOUT, || {
-            let resolves =
-                |docker: &DockerCli| docker.ok(&["image", "inspect", "-f", "{{.Id}}", "site"]) == id;
+            let resolves = |docker: &DockerCli| docker.ok(&["image", "inspect", "-f", "{{.Id}}", "site"]) == id;
             (resolves(&first) && resolves(&second)).then_some(())
         });
     };
@@ -192,24 +185,8 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
         "com.docker.compose.project=shop_a",
         "shop_a_data",
     ]);
-    hosts.docker(0)[0].ok(&[
-        "run",
-        "--rm",
-        "-v",
-        "shop_a_data:/data",
-        "app",
-        "touch",
-        "/data/table",
-    ]);
-    other.ok(&[
-        "run",
-        "--rm",
-        "-v",
-        "shop_data:/data",
-        "app",
-        "touch",
-        "/data/table",
-    ]);
+    hosts.docker(0)[0].ok(&["run", "--rm", "-v", "shop_a_data:/data", "app", "touch", "/data/table"]);
+    other.ok(&["run", "--rm", "-v", "shop_data:/data", "app", "touch", "/data/table"]);
     // Once the host's status report shows the marker container, it includes the volume too.
     run_sleeper(&other, "marker", "").ok();
     until("the report of host1", TIMEOUT, || {
@@ -257,11 +234,7 @@ fn untagged_images_count_for_moves_and_removals() {
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
     docker.ok(&["run", "--rm", "-e", "constraint:node==host1", "old-name", "true"]);
     second.ok(&["tag", &kept, "new-name"]);
-    assert!(
-        !docker
-            .ok(&["rmi", "old-name"])
-            .contains(&format!("Deleted: {kept}"))
-    );
+    assert!(!docker.ok(&["rmi", "old-name"]).contains(&format!("Deleted: {kept}")));
 }
 
 #[test]
@@ -332,12 +305,7 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
     let create = |host_index: u8, kind: &str, name: &str| {
         hosts.docker(host_index)[0].ok(&[kind, "create", "--label", "com.docker.compose.project=shop", name]);
     };
-    let has_network = |host_index: u8| {
-        hosts.docker(host_index)[0]
-            .run(&["network", "inspect", "shop"])
-            .code
-            == 0
-    };
+    let has_network = |host_index: u8| hosts.docker(host_index)[0].run(&["network", "inspect", "shop"]).code == 0;
     // The networks on host0 and host2 simulate a `compose up` run while host1 was unreachable.
     for host_index in [1, 0, 2] {
         create(host_index, "network", "shop");
@@ -384,12 +352,7 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
     assert_eq!(host_of(&docker, "cache"), 1);
     // With a project volume, host2 counts as having its own instance of the project.
     create(2, "volume", "shop_data");
-    run_sleeper(
-        &cluster_socket(&hosts, 2),
-        "job",
-        "--network shop -v shop_data:/data",
-    )
-    .ok();
+    run_sleeper(&cluster_socket(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();
     assert_eq!(host_of(&docker, "job"), 2);
 }
 
@@ -397,13 +360,7 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
 fn volume_recreated_on_another_host_keeps_its_options() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    docker.ok(&[
-        "volume",
-        "create",
-        "--opt=type=tmpfs",
-        "--opt=device=tmpfs",
-        "data",
-    ]);
+    docker.ok(&["volume", "create", "--opt=type=tmpfs", "--opt=device=tmpfs", "data"]);
     let mounts = run_with_data_volume(&docker, &["-e", "constraint:node==host1"], "cat /proc/mounts");
     assert!(mounts.ok().contains(" /data tmpfs "), "{mounts:?}");
 }
@@ -424,11 +381,7 @@ fn unreported_volume_is_not_duplicated_on_another_host() {
 #[test]
 fn a_name_on_any_host_wins_over_a_short_id() {
     let hosts = cluster(2);
-    let (docker, docker0, docker1) = (
-        cluster_socket(&hosts, 0),
-        &hosts.docker(0)[0],
-        &hosts.docker(1)[0],
-    );
+    let (docker, docker0, docker1) = (cluster_socket(&hosts, 0), &hosts.docker(0)[0], &hosts.docker(1)[0]);
 
     let id = run_sleeper(docker0, "kept", "").ok().to_owned();
     run_sleeper(docker1, &id[..8], "").ok();
@@ -470,9 +423,7 @@ fn move_does_not_restore_a_removed_image_tag() {
     // `volume create` returns once the host's status is in the store.
     docker.ok(&["volume", "create", "later"]);
     hosts.berth(0, &["drain", "host0"]).ok();
-    docker
-        .run(&["image", "inspect", "old"])
-        .assert_fails("No such image");
+    docker.run(&["image", "inspect", "old"]).assert_fails("No such image");
 }
 
 #[test]
@@ -501,10 +452,7 @@ fn a_renamed_container_stays_with_the_one_that_shares_its_volume() {
     docker.ok(&["rename", "web", "renamed"]);
     local_docker.ok(&["restart", "side"]);
     let drained = hosts.berth(0, &["drain", "host0"]);
-    assert!(
-        drained.stdout.contains("renamed stays: container side"),
-        "{drained:?}"
-    );
+    assert!(drained.stdout.contains("renamed stays: container side"), "{drained:?}");
 }
 
 #[test]
@@ -513,14 +461,7 @@ fn no_duplicate_volume_for_a_rejected_container_or_an_anonymous_volume() {
     let (docker, other) = (cluster_socket(&hosts, 0), hosts.docker(1).remove(0));
     docker.ok(&["volume", "create", "data"]);
     docker
-        .run(&[
-            "create",
-            "-e",
-            "constraint:node==host1",
-            "-v",
-            "data:/data",
-            "app",
-        ])
+        .run(&["create", "-e", "constraint:node==host1", "-v", "data:/data", "app"])
         .assert_fails("command");
     assert_eq!(other.ok(&["volume", "ls", "-q"]), "");
     let anonymous = other.ok(&["volume", "create"]);
@@ -542,10 +483,7 @@ fn filtered_lists_never_show_names_that_resolve_to_other_objects() {
 
     other.ok(&["run", "--name", "web", "app", "true"]);
     for filter in ["status=exited", "node=host1"] {
-        assert_eq!(
-            docker.ok(&["ps", "-af", filter, "--format", "{{.Names}}"]),
-            "web.host1"
-        );
+        assert_eq!(docker.ok(&["ps", "-af", filter, "--format", "{{.Names}}"]), "web.host1");
     }
     docker.ok(&["create", "--name", "web.host1", "app", "true"]);
     let listed = docker.ok(&["ps", "-af", "status=exited", "--format", "{{.Names}}"]);

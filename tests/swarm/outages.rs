@@ -4,8 +4,8 @@ use berth_harness::{Hosts, need_root, until};
 
 use crate::processes::{cgroups, kill_process, sleep_processes};
 use crate::{
-    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, expect_why, host_of, run_sleeper,
-    running_on, schedule_only_on, shell, store_request,
+    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, expect_why, host_of, run_sleeper, running_on,
+    schedule_only_on, shell, store_request,
 };
 
 #[test]
@@ -207,8 +207,5 @@ fn run_during_leader_failure_does_not_report_lost_quorum() {
     run_sleeper(&docker, "before", "").ok();
     hosts.power_off(leader);
     let run = run_sleeper(&docker, "web", "");
-    assert!(
-        !run.stderr.contains(&format!("needs host{leader} back")),
-        "{run:?}"
-    );
+    assert!(!run.stderr.contains(&format!("needs host{leader} back")), "{run:?}");
 }

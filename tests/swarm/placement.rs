@@ -2,9 +2,7 @@
 
 use berth_harness::{CommandOutput, DockerCli, Hosts, need_root, until};
 
-use crate::{
-    TIMEOUT, berth, cluster_socket, expect_listed, expect_why, host_list, host_of, run_sleeper, running_on,
-};
+use crate::{TIMEOUT, berth, cluster_socket, expect_listed, expect_why, host_list, host_of, run_sleeper, running_on};
 
 fn expect_rejected(output: &CommandOutput, expected: &str) {
     assert!(
@@ -21,9 +19,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
     let hosts = Hosts::start_with(&berth(), &[&disk, &disk, &["--label", "storage=ssd"]]);
     hosts.join_all();
     // Only the host that receives the request has this image.
-    hosts.docker(0)[0].ok(&[
-        "create", "--name", "base", "--expose", "3306", "app", "sleep", "10000",
-    ]);
+    hosts.docker(0)[0].ok(&["create", "--name", "base", "--expose", "3306", "app", "sleep", "10000"]);
     hosts.docker(0)[0].ok(&["commit", "base", "mysql"]);
     for docker in hosts.cluster(0) {
         let id = docker.ok(&[
@@ -71,20 +67,11 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
 
 fn expect_placement_errors(hosts: &Hosts, docker: &DockerCli) {
     let reason = "no host fits: storage==tape: not host0, host1, host2";
-    expect_rejected(
-        &run_sleeper(docker, "archive", "-e constraint:storage==tape"),
-        reason,
-    );
+    expect_rejected(&run_sleeper(docker, "archive", "-e constraint:storage==tape"), reason);
     expect_why(hosts, 2, "archive", &format!("archive was refused: {reason}"));
     let too_large = run_sleeper(docker, "large", "-e constraint:storage=ssd -m 100000g");
-    expect_rejected(
-        &too_large,
-        "storage=ssd: not host0, host1; 100000 GiB free: not host2",
-    );
-    expect_rejected(
-        &run_sleeper(docker, "odd", "-e constraint:ssd"),
-        "write KEY==VALUE",
-    );
+    expect_rejected(&too_large, "storage=ssd: not host0, host1; 100000 GiB free: not host2");
+    expect_rejected(&run_sleeper(docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
     expect_rejected(
         &run_sleeper(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
         "NONSENSE",
@@ -122,15 +109,7 @@ fn expect_labels(hosts: &Hosts, docker: &DockerCli) {
         &run_sleeper(docker, "paused", "-e constraint:zone==b"),
         "neither drained nor paused: not host1",
     );
-    let output = docker.ok(&[
-        "run",
-        "--rm",
-        "-e",
-        "constraint:node!=/host[01]/",
-        "app",
-        "echo",
-        "far",
-    ]);
+    let output = docker.ok(&["run", "--rm", "-e", "constraint:node!=/host[01]/", "app", "echo", "far"]);
     assert_eq!(output, "far");
 }
 
@@ -148,10 +127,7 @@ fn placement_respects_ports_reservations_and_affinities() {
         run_sleeper(&docker, name, flags).ok();
         host_of(&docker, name)
     };
-    assert_eq!(
-        [schedule("web1", "-p 8080:80"), schedule("web2", "-p 8080:80")],
-        [1, 2]
-    );
+    assert_eq!([schedule("web1", "-p 8080:80"), schedule("web2", "-p 8080:80")], [1, 2]);
     expect_rejected(
         &run_sleeper(&docker, "web3", "-p 8080:80"),
         "port 8080/tcp free: not host0, host1, host2",
@@ -165,10 +141,7 @@ fn placement_respects_ports_reservations_and_affinities() {
     assert_eq!(schedule("beside", "-e affinity:container==web2"), 2);
     assert_eq!(schedule("apart", "-e affinity:container!=web*"), 0);
     assert_eq!(schedule("linked", "--link web3"), 1);
-    assert_eq!(
-        schedule("sharing", "--network container:web2 --volumes-from beside"),
-        2
-    );
+    assert_eq!(schedule("sharing", "--network container:web2 --volumes-from beside"), 2);
     expect_rejected(
         &run_sleeper(&docker, "torn", "--link web3 --link web2"),
         "container web2: not host1",
@@ -195,10 +168,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
     hosts.join_all();
     let docker = cluster_socket(&hosts, 0);
     let run = |flags: &str, script: &str| {
-        let mut args: Vec<&str> = ["run", "--rm"]
-            .into_iter()
-            .chain(flags.split_whitespace())
-            .collect();
+        let mut args: Vec<&str> = ["run", "--rm"].into_iter().chain(flags.split_whitespace()).collect();
         args.extend(["app", "sh", "-c", script]);
         docker.run(&args)
     };

@@ -40,11 +40,7 @@ pub(crate) fn sleep_processes(cgroups: &[String]) -> Vec<SleepProcess> {
             marker,
         })
     };
-    fs::read_dir("/proc")
-        .unwrap()
-        .flatten()
-        .filter_map(sleeper)
-        .collect()
+    fs::read_dir("/proc").unwrap().flatten().filter_map(sleeper).collect()
 }
 
 impl SleepProcess {

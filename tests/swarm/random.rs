@@ -111,9 +111,9 @@ impl World {
                 self.hosts.path(host_index, socket).display()
             ))
             .args(arguments);
-        self.hosts.lan.on_host(host_index, || {
-            run(command.stdin(std::process::Stdio::null()), TIMEOUT)
-        })
+        self.hosts
+            .lan
+            .on_host(host_index, || run(command.stdin(std::process::Stdio::null()), TIMEOUT))
     }
 
     fn command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
@@ -183,8 +183,8 @@ fn run_seeds(fixed: u64) {
     };
     let next = AtomicU64::new(0);
     let work = || -> Vec<u64> {
-        let offsets = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
-            .take_while(|offset| *offset < count);
+        let offsets =
+            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|offset| *offset < count);
         offsets
             .map(|offset| first.wrapping_add(offset))
             .filter(|seed| catch_unwind(|| run_seed(*seed)).is_err())
@@ -192,10 +192,7 @@ fn run_seeds(fixed: u64) {
     };
     let failed: Vec<u64> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(work)).collect();
-        threads
-            .into_iter()
-            .flat_map(|thread| thread.join().unwrap())
-            .collect()
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }

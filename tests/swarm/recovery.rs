@@ -54,10 +54,7 @@ fn restore(hosts: &mut Hosts, backup: &str) {
             format!("--initial-cluster={}", members.join(",")),
         ];
         let restored = hosts.berth(host_index, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
-        assert!(
-            restored.ok().ends_with("start berth on all of them"),
-            "{restored:?}"
-        );
+        assert!(restored.ok().ends_with("start berth on all of them"), "{restored:?}");
     }
 }
 
@@ -96,16 +93,13 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     hosts.lan.isolate(3);
     (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
     let waits = |host_index: u8| {
-        format!(
-            "waits for host host{host_index}: it has not confirmed its containers since the store was restored"
-        )
+        format!("waits for host host{host_index}: it has not confirmed its containers since the store was restored")
     };
     expect_why(&hosts, 0, "gone", &waits(2));
     hosts.start_host(2, "host2");
     // The scheduler is running again and has not moved the container created after the backup.
     expect_why(&hosts, 0, "new", "placed on host2");
-    let availability =
-        cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
+    let availability = cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
     assert_eq!(availability, "pause");
     hosts.berth(1, &["drain", "--undo", "host1"]).ok();
     run_on(&hosts, 1, "meanwhile");
@@ -126,8 +120,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let names = cluster_socket(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
     until("accurate registrations", TIMEOUT, || {
-        (registered_addresses(&hosts, 0, "removed").is_empty()
-            && registered_addresses(&hosts, 0, "kept").len() == 1)
+        (registered_addresses(&hosts, 0, "removed").is_empty() && registered_addresses(&hosts, 0, "kept").len() == 1)
             .then_some(())
     });
     assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
@@ -199,9 +192,7 @@ fn lost_records_of_containers_are_recovered_from_the_store() {
     let records = hosts.path(0, "data/cluster/containers");
     std::fs::remove_dir_all(&records).unwrap();
     hosts.start_host(0, "host0");
-    until("the record", TIMEOUT, || {
-        std::fs::read_dir(&records).ok()?.next()?.ok()
-    });
+    until("the record", TIMEOUT, || std::fs::read_dir(&records).ok()?.next()?.ok());
     expect_why(&hosts, 0, "kept", "placed on host0");
     assert_eq!(pid(&hosts, 0, "kept"), before);
 }
@@ -217,14 +208,7 @@ fn a_member_rejects_a_backup_without_hosts() {
     hosts
         .berth(
             0,
-            &[
-                "restore",
-                &backup,
-                "--data-dir",
-                &target,
-                "--cluster-dir",
-                &cluster_dir,
-            ],
+            &["restore", &backup, "--data-dir", &target, "--cluster-dir", &cluster_dir],
         )
         .assert_fails("a store without hosts");
     assert!(!hosts.path(0, "restored").exists());

@@ -36,19 +36,10 @@ fn references_keep_their_targets_in_a_move() {
     run_sleeper(&docker, "db", "-v /other --volumes-from web").ok();
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["db", "side", "store", "web"]);
-    let mounts = docker.ok(&[
-        "inspect",
-        "-f",
-        "{{range .Mounts}}{{.Destination}} {{end}}",
-        "web",
-    ]);
+    let mounts = docker.ok(&["inspect", "-f", "{{range .Mounts}}{{.Destination}} {{end}}", "web"]);
     let mut mounts: Vec<&str> = mounts.split_whitespace().collect();
     mounts.sort_unstable();
-    assert!(
-        !docker
-            .ok(&["exec", "web", "cat", "/etc/hosts"])
-            .contains("dropped")
-    );
+    assert!(!docker.ok(&["exec", "web", "cat", "/etc/hosts"]).contains("dropped"));
     assert_eq!(crate::host_of(&docker, "debug"), 0);
     assert_eq!(mounts, ["/data", "/files"]);
     let address = docker.ok(&[

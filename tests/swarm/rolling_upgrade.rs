@@ -8,9 +8,7 @@ use std::time::Duration;
 use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, rounds, run, until};
 use serde_json::Value;
 
-use crate::{
-    TIMEOUT, berth, expect_voters, host_list, host_of, put, registered_addresses, run_sleeper, store_request,
-};
+use crate::{TIMEOUT, berth, expect_voters, host_list, host_of, put, registered_addresses, run_sleeper, store_request};
 
 /// The first commit that has `berth up`.
 pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
@@ -83,9 +81,7 @@ impl WriteLoad {
 }
 
 fn namespace(lan: &Lan, host_index: u8) -> std::fs::File {
-    lan.on_host(host_index, || {
-        std::fs::File::open("/proc/thread-self/ns/net").unwrap()
-    })
+    lan.on_host(host_index, || std::fs::File::open("/proc/thread-self/ns/net").unwrap())
 }
 
 fn leaf_nodes(node: &Value) -> Vec<Value> {
@@ -128,27 +124,19 @@ fn hosts_are_upgraded_under_load() {
     hosts.join_all();
     expect_voters(&hosts, 3);
     for host_index in 0..count {
-        run_sleeper(
-            &hosts.docker(host_index)[0],
-            &format!("web{host_index}"),
-            "-p 8080:80",
-        )
-        .ok();
+        run_sleeper(&hosts.docker(host_index)[0], &format!("web{host_index}"), "-p 8080:80").ok();
         until("the container's registration", TIMEOUT, || {
             registered_addresses(&hosts, 0, &format!("web{host_index}")).pop()
         });
     }
     let container_states = |hosts: &Hosts| -> Vec<String> {
         let format = "{{.State.Running}} {{.State.Pid}} {{.State.StartedAt}}";
-        let state_on = |host_index| {
-            hosts.docker(host_index)[0].ok(&["inspect", "-f", format, &format!("web{host_index}")])
-        };
+        let state_on =
+            |host_index| hosts.docker(host_index)[0].ok(&["inspect", "-f", format, &format!("web{host_index}")]);
         (0..count).map(state_on).collect()
     };
     let before = (container_states(&hosts), registrations(&hosts, 0));
-    let namespaces: Vec<_> = (0..count)
-        .map(|host_index| namespace(&hosts.lan, host_index))
-        .collect();
+    let namespaces: Vec<_> = (0..count).map(|host_index| namespace(&hosts.lan, host_index)).collect();
     let load = WriteLoad::default();
     hosts.install(&berth());
     let written = std::thread::scope(|scope| {
@@ -160,11 +148,7 @@ fn hosts_are_upgraded_under_load() {
             hosts.start_host(host_index, &format!("host{host_index}"));
             put(&hosts, host_index, "upgraded", &host_index.to_string());
             load.wait_for_progress();
-            assert_eq!(
-                registrations(&hosts, host_index),
-                before.1,
-                "after host {host_index}"
-            );
+            assert_eq!(registrations(&hosts, host_index), before.1, "after host {host_index}");
         }
         drop(stop_guard);
         writer.join().unwrap()
@@ -176,11 +160,7 @@ fn hosts_are_upgraded_under_load() {
         let lost = written
             .iter()
             .filter(|key| stored.iter().all(|node| node["key"] != **key));
-        assert_eq!(
-            lost.collect::<Vec<_>>(),
-            Vec::<&String>::new(),
-            "on host {host_index}"
-        );
+        assert_eq!(lost.collect::<Vec<_>>(), Vec::<&String>::new(), "on host {host_index}");
     }
     let last = count - 1;
     until("all hosts to be schedulable", TIMEOUT, || {

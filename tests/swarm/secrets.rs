@@ -13,11 +13,7 @@ fn join_secret(hosts: &Hosts) -> String {
     let token = BASE64_URL_SAFE_NO_PAD
         .decode(line.ok().strip_prefix("berth join berth-").unwrap())
         .unwrap();
-    String::from_utf8_lossy(&token[33..])
-        .lines()
-        .next()
-        .unwrap()
-        .to_owned()
+    String::from_utf8_lossy(&token[33..]).lines().next().unwrap().to_owned()
 }
 
 /// Everything that the store's client port returns to an unauthenticated client.
@@ -44,9 +40,9 @@ fn unauthenticated_responses(hosts: &Hosts) -> String {
             .unwrap()
             .text()
     };
-    hosts.lan.on_host(0, || {
-        reads.iter().map(String::as_str).chain(others).map(get).collect()
-    })
+    hosts
+        .lan
+        .on_host(0, || reads.iter().map(String::as_str).chain(others).map(get).collect())
 }
 
 #[test]
@@ -64,28 +60,15 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     search.args([hosts.path(0, "data"), hosts.path(0, "run")]);
     search.args("-xdev -type d ! -perm -o=x -prune -o -type f -perm -o=r -exec grep -l".split(' '));
     assert_eq!(
-        run(
-            search.args(["-e", &secrets[0], "-e", &secrets[1], "{}", ";"]),
-            TIMEOUT
-        )
-        .ok(),
+        run(search.args(["-e", &secrets[0], "-e", &secrets[1], "{}", ";"]), TIMEOUT).ok(),
         ""
     );
 
     let [backup, restored, foreign] =
         ["backup", "restored", "run"].map(|name| hosts.path(0, name).display().to_string());
     hosts.berth(0, &["backup", &backup]).ok();
-    let restore = [
-        "restore",
-        &backup,
-        "--data-dir",
-        &restored,
-        "--cluster-dir",
-        &foreign,
-    ];
-    hosts
-        .berth(0, &restore)
-        .assert_fails("has no key for this backup");
+    let restore = ["restore", &backup, "--data-dir", &restored, "--cluster-dir", &foreign];
+    hosts.berth(0, &restore).assert_fails("has no key for this backup");
     assert!(hosts.berth(0, &restore[..4]).stderr.contains("were left out"));
     let store = Store::start_in(&berth(), restored.as_ref(), &[]);
     let status = |key| {

@@ -37,12 +37,7 @@ fn singleton_is_killed_before_another_host_starts_it() {
     expect_voters(&hosts, 3);
     let (docker, local_docker) = (cluster_socket(&hosts, 0), hosts.docker(2).remove(0));
     run_sleeper(&docker, "odd", "--label berth.single=yes").assert_fails("write true or false");
-    run_sleeper(
-        &docker,
-        "one",
-        &format!("{SINGLETON_FLAGS} -e constraint:node==~host2"),
-    )
-    .ok();
+    run_sleeper(&docker, "one", &format!("{SINGLETON_FLAGS} -e constraint:node==~host2")).ok();
     run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
     let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
     expect_why(&hosts, 0, "one", "keeps its image ready");
@@ -71,11 +66,7 @@ fn singleton_is_killed_before_another_host_starts_it() {
 fn expect_alive_for(pid: &str, time: Duration) {
     let started = std::time::Instant::now();
     until("the time to pass", TIMEOUT, || {
-        assert!(
-            is_alive(pid),
-            "the process was killed after {:?}",
-            started.elapsed()
-        );
+        assert!(is_alive(pid), "the process was killed after {:?}", started.elapsed());
         (started.elapsed() > time).then_some(())
     });
 }
@@ -95,9 +86,7 @@ fn singleton_survives_an_upgrade_and_restarts_after_fencing() {
         return;
     }
     hosts.process(0).kill();
-    until("the fencing deadline", TIMEOUT, || {
-        (!is_alive(&first)).then_some(())
-    });
+    until("the fencing deadline", TIMEOUT, || (!is_alive(&first)).then_some(()));
     hosts.start_host(0, "host0");
     let second = until("the container to restart", TIMEOUT, || {
         Some(pid(&local_docker, "one")).filter(|pid| is_alive(pid))
@@ -143,9 +132,7 @@ fn start_rejected_during_an_outage_does_not_keep_a_singleton_down() {
     hosts.process(0).kill();
     expect_state("restarting");
     for command in ["start", "restart"] {
-        local_docker
-            .run(&[command, "one"])
-            .assert_fails("has not confirmed");
+        local_docker.run(&[command, "one"]).assert_fails("has not confirmed");
     }
     hosts.start_host(0, "host0");
     expect_state("running");

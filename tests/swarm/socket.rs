@@ -5,9 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use berth_harness::{Hosts, Process, need_root, until};
 
-use crate::{
-    TIMEOUT, berth, berth_on_cluster_socket, cluster, cluster_socket, run_sleeper, schedule_only_on,
-};
+use crate::{TIMEOUT, berth, berth_on_cluster_socket, cluster, cluster_socket, run_sleeper, schedule_only_on};
 
 #[test]
 fn pipelined_requests_work_and_every_response_has_version_headers() {
@@ -32,27 +30,15 @@ fn pipelined_requests_work_and_every_response_has_version_headers() {
         .unwrap();
     let mut text = String::new();
     client.read_to_string(&mut text).unwrap();
-    let statuses: Vec<&str> = text
-        .split("HTTP/1.1 ")
-        .skip(1)
-        .map(|response| &response[..3])
-        .collect();
-    assert_eq!(
-        statuses,
-        ["200", "200", "404", "200", "201", "204", "200"],
-        "{text}"
-    );
+    let statuses: Vec<&str> = text.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
+    assert_eq!(statuses, ["200", "200", "404", "200", "201", "204", "200"], "{text}");
     for (header, count) in [
         ("api-version: ", 7),
         ("server: berth/", 7),
         ("ostype: linux", 7),
         ("connection: close", 1),
     ] {
-        assert_eq!(
-            text.to_lowercase().matches(header).count(),
-            count,
-            "{header}: {text}"
-        );
+        assert_eq!(text.to_lowercase().matches(header).count(), count, "{header}: {text}");
     }
 }
 
@@ -70,12 +56,7 @@ fn build_uses_the_most_recently_tagged_base_image_from_any_host() {
         )
     };
     for (host_index, version) in [(0, "old"), (1, "new")] {
-        build(
-            host_index,
-            "base",
-            &format!("FROM app\nRUN echo {version} > /version"),
-        )
-        .ok();
+        build(host_index, "base", &format!("FROM app\nRUN echo {version} > /version")).ok();
     }
     build(1, "tools", "FROM app\nRUN echo tool > /tool").ok();
     until("a build from the new base", TIMEOUT, || {
@@ -130,11 +111,7 @@ fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
         }
     }
     until("a read-only mount", TIMEOUT, || {
-        (hosts.docker(0)[0]
-            .run(&["exec", "traefik", "touch", "/own.sock"])
-            .code
-            != 0)
-            .then_some(())
+        (hosts.docker(0)[0].run(&["exec", "traefik", "touch", "/own.sock"]).code != 0).then_some(())
     });
 }
 
@@ -159,15 +136,7 @@ fn clients_killed_while_attached_to_an_idle_container_leak_no_connections() {
         Process::start(&mut docker.command(&["attach", "--no-stdin", "web"]), &log)
     };
     let mut clients: Vec<_> = (0..10).map(attach).collect();
-    let attached = [
-        "events",
-        "--since",
-        "1",
-        "--until",
-        "0s",
-        "--filter",
-        "event=attach",
-    ];
+    let attached = ["events", "--since", "1", "--until", "0s", "--filter", "event=attach"];
     until("ten clients", TIMEOUT, || {
         (hosts.docker(0)[0].ok(&attached).lines().count() == 10).then_some(())
     });

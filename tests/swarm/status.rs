@@ -3,8 +3,8 @@
 use berth_harness::{Hosts, Process, need_root, until};
 
 use crate::{
-    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, host_list, registered_addresses,
-    run_sleeper, store_request,
+    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, host_list, registered_addresses, run_sleeper,
+    store_request,
 };
 
 #[test]
@@ -22,10 +22,7 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
         expect_lost(&hosts, 0, 2);
         assert_eq!(host_list(&hosts, 0).len(), 3);
         assert!(hosts.berth(0, &["hosts"]).stderr.contains("no majority"));
-        assert_eq!(
-            cluster_socket(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]),
-            "web"
-        );
+        assert_eq!(cluster_socket(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]), "web");
     }
     for command in [["volume", "create", "data"], ["rm", "-f", "elsewhere"]] {
         cluster_socket(&hosts, 0)
@@ -77,13 +74,7 @@ fn a_member_with_a_full_disk_is_unhealthy_on_every_host() {
     let value = "x".repeat(200_000);
     for host_index in [0, 1] {
         until("one unhealthy member", TIMEOUT, || {
-            store_request(
-                &hosts,
-                host_index,
-                "PUT",
-                "/v2/keys/large",
-                &format!("value={value}"),
-            );
+            store_request(&hosts, host_index, "PUT", "/v2/keys/large", &format!("value={value}"));
             let health = hosts.berth(host_index, &["cluster-health"]);
             let is_named = health.stdout.contains("got unhealthy result from host host2");
             (is_named && health.code == 5 && health.stdout.matches(" is healthy").count() == 2).then_some(())
@@ -147,10 +138,7 @@ fn inspect_port_and_unsupported_commands_give_accurate_responses() {
     let docker = cluster_socket(&hosts, 0);
     for docker in hosts.cluster(0).into_iter().chain(hosts.docker(0)) {
         let missing = docker.run(&["inspect", "nothing"]);
-        assert!(
-            missing.stderr.to_lowercase().contains("no such object"),
-            "{missing:?}"
-        );
+        assert!(missing.stderr.to_lowercase().contains("no such object"), "{missing:?}");
         docker.run(&["service", "ls"]).assert_fails("not supported yet");
     }
     run_sleeper(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();

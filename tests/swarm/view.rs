@@ -13,18 +13,11 @@ fn containers_are_reached_from_every_host() {
     let script = "echo begun; trap 'echo asked; exit 3' TERM; while :; do sleep 0.1; done";
     for host_index in 0..3 {
         let name = format!("web{host_index}");
-        let args = [
-            "run", "-d", "--name", &name, "-p", "8080:80", "app", "sh", "-c", script,
-        ];
+        let args = ["run", "-d", "--name", &name, "-p", "8080:80", "app", "sh", "-c", script];
         hosts.docker(host_index)[0].ok(&args);
     }
     let started_at = |host_index: u8| {
-        hosts.docker(host_index)[0].ok(&[
-            "inspect",
-            "-f",
-            "{{.State.StartedAt}}",
-            &format!("web{host_index}"),
-        ])
+        hosts.docker(host_index)[0].ok(&["inspect", "-f", "{{.State.StartedAt}}", &format!("web{host_index}")])
     };
     let before: Vec<String> = (0..3).map(started_at).collect();
     let (time, ()) = timed(|| hosts.join_all());
@@ -72,15 +65,7 @@ fn containers_are_reached_from_every_host() {
     );
     // Poll, because the Docker CLI sends the time range in whole seconds.
     until("the stop event", TIMEOUT, || {
-        let args = [
-            "events",
-            "--since",
-            "1m",
-            "--until",
-            "0s",
-            "--filter",
-            "container=web2",
-        ];
+        let args = ["events", "--since", "1m", "--until", "0s", "--filter", "container=web2"];
         let events = remote.ok(&args);
         (events.contains("container stop") && events.contains("node.name=host2")).then_some(())
     });
@@ -121,8 +106,7 @@ fn container_names_are_unique_at_the_cluster_socket() {
         let names = one.ok(&["ps", "--format", "{{.Names}}"]);
         (names.lines().count() == 2 && names.contains("web.host1")).then_some(())
     });
-    let host =
-        |docker: &berth_harness::DockerCli, name| docker.ok(&["inspect", "-f", "{{.Node.Name}}", name]);
+    let host = |docker: &berth_harness::DockerCli, name| docker.ok(&["inspect", "-f", "{{.Node.Name}}", name]);
     assert_eq!(
         (host(one, "web").as_str(), host(one, "web.host1").as_str()),
         ("host0", "host1")
@@ -185,9 +169,7 @@ fn every_host_serves_the_cluster_keyspace() {
         }
     }
     // A service on another host is registered with that host's address and published port.
-    hosts.docker(3)[0].ok(&[
-        "run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000",
-    ]);
+    hosts.docker(3)[0].ok(&["run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000"]);
     expect_key(&hosts, 0, "services/web/80-tcp", "192.0.2.4:8000");
 }
 
@@ -231,10 +213,5 @@ fn filters_of_a_list_work_across_hosts() {
     assert_eq!(list("-f label=berth.host=host1"), ["fourth", "second"]);
     assert_eq!(list("-f since=first -f before=fourth"), ["second", "third"]);
     assert_eq!(list("-n 1 -f before=second"), ["first"]);
-    assert!(
-        docker
-            .run(&["ps", "-f", "since=missing"])
-            .stderr
-            .contains("missing")
-    );
+    assert!(docker.run(&["ps", "-f", "since=missing"]).stderr.contains("missing"));
 }

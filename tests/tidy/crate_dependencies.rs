@@ -91,10 +91,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-scheduler", &["berth-wire"]),
-    (
-        "berth-cluster-sim",
-        &["berth-scheduler", "berth-store", "berth-wire"],
-    ),
+    ("berth-cluster-sim", &["berth-scheduler", "berth-store", "berth-wire"]),
     (
         "berth-cluster",
         &[
@@ -187,11 +184,7 @@ fn dependencies() -> BTreeMap<String, Vec<(String, bool)>> {
         .current_dir(root())
         .output()
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
     packages
@@ -231,10 +224,7 @@ fn workspace_dependencies_match_the_allowlist() {
             // The announcer is tested against a real store.
             let is_test_dependency =
                 is_test_dependency || package == "berth-discovery" && *is_dev && dep == "berth-node";
-            if workspace_crates.contains(dep.as_str())
-                && !allowed.contains(&dep.as_str())
-                && !is_test_dependency
-            {
+            if workspace_crates.contains(dep.as_str()) && !allowed.contains(&dep.as_str()) && !is_test_dependency {
                 violations.push(format!("{package} must not depend on {dep}"));
             }
         }
@@ -247,8 +237,7 @@ fn restricted_third_party_crates_are_used_only_where_allowed() {
     let mut violations = Vec::new();
     for (package, deps) in dependencies() {
         for (dep, is_dev) in deps {
-            let Some((_, allowed_users)) = RESTRICTED_DEPENDENCIES.iter().find(|(name, _)| *name == dep)
-            else {
+            let Some((_, allowed_users)) = RESTRICTED_DEPENDENCIES.iter().find(|(name, _)| *name == dep) else {
                 continue;
             };
             if !is_dev && !allowed_users.contains(&package.as_str()) {

@@ -64,16 +64,11 @@ fn markdown_links_resolve() {
 
 /// Whether a page has a heading with this anchor (lower case, dashes for spaces, punctuation removed).
 fn has_heading(page: &Path, anchor: &str) -> bool {
-    read(page)
-        .lines()
-        .filter(|line| line.starts_with('#'))
-        .any(|line| {
-            let heading = line.trim_start_matches('#').trim().to_lowercase();
-            let kept = heading
-                .chars()
-                .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-            kept.map(|c| if c == ' ' { '-' } else { c }).collect::<String>() == anchor
-        })
+    read(page).lines().filter(|line| line.starts_with('#')).any(|line| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase();
+        let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+        kept.map(|c| if c == ' ' { '-' } else { c }).collect::<String>() == anchor
+    })
 }
 
 #[test]
@@ -92,10 +87,7 @@ fn paths_in_architecture_doc_exist() {
             }
         }
     }
-    assert!(
-        path_count > 20,
-        "docs/ARCHITECTURE.md names only {path_count} files"
-    );
+    assert!(path_count > 20, "docs/ARCHITECTURE.md names only {path_count} files");
     expect_none("docs/ARCHITECTURE.md names files that do not exist", &violations);
 }
 
@@ -109,9 +101,7 @@ fn test_names() -> BTreeSet<String> {
         let text = read(path);
         for attribute in ["#[test]", "#[tokio::test"] {
             let tests = text.split(attribute).skip(1);
-            names.extend(
-                tests.filter_map(|rest| Some(rest.split_once("fn ")?.1.split_once('(')?.0.to_owned())),
-            );
+            names.extend(tests.filter_map(|rest| Some(rest.split_once("fn ")?.1.split_once('(')?.0.to_owned())));
         }
     }
     names

@@ -55,11 +55,7 @@ fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
             continue;
         }
         let module = relative.with_extension("");
-        let module: Vec<_> = module
-            .iter()
-            .take(depth)
-            .map(|part| part.to_string_lossy())
-            .collect();
+        let module: Vec<_> = module.iter().take(depth).map(|part| part.to_string_lossy()).collect();
         let text: String = read(Path::new(&path))
             .lines()
             .take_while(|line| line.trim() != "#[cfg(test)]")

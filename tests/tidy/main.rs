@@ -21,12 +21,10 @@ fn files() -> Vec<PathBuf> {
         .current_dir(root())
         .output();
     let mut paths: Vec<PathBuf> = match listed {
-        Ok(output) if output.status.success() && !output.stdout.is_empty() => {
-            String::from_utf8_lossy(&output.stdout)
-                .lines()
-                .map(PathBuf::from)
-                .collect()
-        }
+        Ok(output) if output.status.success() && !output.stdout.is_empty() => String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .map(PathBuf::from)
+            .collect(),
         _ => walk(root()),
     };
     paths.retain(|path| root().join(path).is_file());

@@ -20,9 +20,7 @@ fn is_test(path: &Path) -> bool {
 
 /// Counts the lines before the file's `#[cfg(test)]` section.
 fn non_test_lines(text: &str) -> usize {
-    text.lines()
-        .take_while(|line| line.trim() != "#[cfg(test)]")
-        .count()
+    text.lines().take_while(|line| line.trim() != "#[cfg(test)]").count()
 }
 
 #[test]
@@ -49,14 +47,7 @@ fn files_stay_short_enough_to_read() {
 
 #[test]
 fn no_file_has_a_generic_name() {
-    let generic_names = [
-        "utils.rs",
-        "util.rs",
-        "helpers.rs",
-        "common.rs",
-        "misc.rs",
-        "mod.rs",
-    ];
+    let generic_names = ["utils.rs", "util.rs", "helpers.rs", "common.rs", "misc.rs", "mod.rs"];
     let violations: Vec<String> = rust_files()
         .iter()
         .filter(|path| {
@@ -91,9 +82,7 @@ fn unsafe_code_is_confined_to_one_module() {
 fn every_crate_forbids_unsafe_code() {
     let roots: Vec<PathBuf> = rust_files()
         .into_iter()
-        .filter(|path| {
-            path.ends_with("src/lib.rs") || path.ends_with("src/main.rs") || path.ends_with("cli/main.rs")
-        })
+        .filter(|path| path.ends_with("src/lib.rs") || path.ends_with("src/main.rs") || path.ends_with("cli/main.rs"))
         .collect();
     let violations: Vec<String> = roots
         .iter()
@@ -125,10 +114,7 @@ fn no_todo_markers_or_machine_specific_paths() {
             }
         }
     }
-    expect_none(
-        "markers of unfinished work and machine-specific paths",
-        &violations,
-    );
+    expect_none("markers of unfinished work and machine-specific paths", &violations);
 }
 
 #[test]
@@ -159,9 +145,7 @@ fn doc_comment_code_blocks_are_marked_as_text() {
         let mut open = false;
         for (number, line) in read(&path).lines().enumerate() {
             let comment = line.trim_start();
-            let comment = comment
-                .strip_prefix("//!")
-                .or_else(|| comment.strip_prefix("///"));
+            let comment = comment.strip_prefix("//!").or_else(|| comment.strip_prefix("///"));
             let Some(fence) = comment.and_then(|text| text.trim().strip_prefix("```")) else {
                 continue;
             };

@@ -21,10 +21,7 @@ fn generated_certificates_form_a_working_tls_setup() {
     let output = cert(&dir, &["server", "--hosts", "127.0.0.1,store.example.com"]);
     let path = |name: &str| dir.join(name);
     let expected = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem"];
-    let expected: Vec<String> = expected
-        .iter()
-        .map(|name| path(name).display().to_string())
-        .collect();
+    let expected: Vec<String> = expected.iter().map(|name| path(name).display().to_string()).collect();
     assert_eq!(output.ok().lines().collect::<Vec<_>>(), expected);
     cert(&dir, &["client", "--name", "alice", "--days", "30"]).ok();
     cert(&dir, &["peer"]).ok();

@@ -26,11 +26,7 @@ impl Fixture {
         let scratch = Scratch::new();
         let test_ca = TestCa::new(scratch.path(), "ca");
         let good = test_ca.issue_valid("good", "m0");
-        Fixture {
-            test_ca,
-            good,
-            scratch,
-        }
+        Fixture { test_ca, good, scratch }
     }
 
     /// Flags that enable TLS on both ports, followed by `extra_args`.
@@ -174,11 +170,7 @@ fn cipher_suites_apply_to_clients_and_peers() {
                 Member::spawn(&scratch, name, address, &args)
             })
             .collect();
-        let expected_log = if forms {
-            "leader changed leader="
-        } else {
-            "handshake"
-        };
+        let expected_log = if forms { "leader changed leader=" } else { "handshake" };
         berth_harness::until(expected_log, TIMEOUT, || {
             let log = members[0].log();
             let found = log
@@ -203,10 +195,7 @@ fn unusable_cipher_and_version_flags_are_rejected() {
             &["--cipher-suites", "nonsense"][..],
             "--cipher-suites: \"nonsense\" is not a known cipher suite",
         ),
-        (
-            &["--cipher-suites", ENABLED_SUITE.1],
-            "is not a known cipher suite",
-        ),
+        (&["--cipher-suites", ENABLED_SUITE.1], "is not a known cipher suite"),
         (
             &["--cipher-suites", "TLS_RSA_WITH_AES_128_CBC_SHA"],
             "--cipher-suites: none of them is supported",

@@ -8,12 +8,7 @@ use crate::member::{Member, TIMEOUT, curl, flags, status};
 use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
 
 /// A client that must be rejected: description, certificate, extra curl arguments and expected TLS alert.
-type RejectedClient = (
-    &'static str,
-    Option<CertPair>,
-    &'static [&'static str],
-    &'static str,
-);
+type RejectedClient = (&'static str, Option<CertPair>, &'static [&'static str], &'static str);
 
 /// curl flags for TLS 1.1 at most; OpenSSL allows that only at security level 0.
 const TLS11: &[&str] = &["--tlsv1.0", "--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0"];
@@ -38,12 +33,7 @@ impl Fixture {
         let hosts = ["127.0.0.1"];
         let refused = vec![
             ("none", None, &[][..], "certificate required"),
-            (
-                "none, TLS 1.2",
-                None,
-                TLS12,
-                "certificate required|handshake failure",
-            ),
+            ("none, TLS 1.2", None, TLS12, "certificate required|handshake failure"),
             ("wrong CA", Some(other), &[][..], "unknown ca"),
             (
                 "self-signed",
@@ -150,10 +140,7 @@ fn client_port_verifies_client_certificates() {
     fixture.check(&member.url("/version"), "200");
     let put = ["-XPUT", "-d", "value=bar", &member.url("/v2/keys/foo")].map(str::to_owned);
     let put: Vec<&str> = put.iter().map(String::as_str).collect();
-    assert_eq!(
-        status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)),
-        "201"
-    );
+    assert_eq!(status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)), "201");
     member.wait_log("a TLS connection was refused");
 }
 
@@ -201,11 +188,7 @@ fn allowed_hostname_flags_check_the_san() {
     flags.push("--peer-skip-client-san-verification".to_owned());
     let member = Member::start(&fixture.scratch, "m0", &flags);
     for (url, accepted_status) in [(member.url("/version"), "200"), (member.peer_url(), "501")] {
-        for (client_cert, expected) in [
-            (&allowed, accepted_status),
-            (&other_host, "000"),
-            (&without_san, "000"),
-        ] {
+        for (client_cert, expected) in [(&allowed, accepted_status), (&other_host, "000"), (&without_san, "000")] {
             let response = curl(&fixture.test_ca.pem, Some(client_cert), &[&url]);
             assert_eq!(status(&response), expected, "{url}: {response:?}");
         }
@@ -224,8 +207,5 @@ fn legacy_ca_file_requires_client_certs_but_trusted_ca_file_alone_does_not() {
     let strict = Member::start(&fixture.scratch, "closed", &flags_with("ca-file"));
     let url = strict.url("/version");
     assert_eq!(status(&curl(&fixture.test_ca.pem, None, &[&url])), "000");
-    assert_eq!(
-        status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])),
-        "200"
-    );
+    assert_eq!(status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])), "200");
 }

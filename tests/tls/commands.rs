@@ -66,11 +66,7 @@ fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
         assert_eq!(run_etcdctl(&["get", "/a"]).ok(), "1");
         assert!(run_etcdctl(&["ls"]).ok().contains("/a"));
         assert!(run_etcdctl(&["member", "list"]).ok().contains("https://"));
-        assert!(
-            run_etcdctl(&["cluster-health"])
-                .ok()
-                .contains("cluster is healthy")
-        );
+        assert!(run_etcdctl(&["cluster-health"]).ok().contains("cluster is healthy"));
         let watched = run_etcdctl(&["watch", "--after-index", "1", "/a"]);
         assert_eq!(watched.ok(), "1");
         assert_eq!(run_etcdctl(&["rm", "/a"]).code, 0);
@@ -140,13 +136,7 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
         without_cert.stderr.contains("it demands a client certificate"),
         "{without_cert:?}"
     );
-    let unchecked = berth().run(&[
-        "--endpoints",
-        &endpoint,
-        "--insecure-skip-tls-verify",
-        "get",
-        "/a",
-    ]);
+    let unchecked = berth().run(&["--endpoints", &endpoint, "--insecure-skip-tls-verify", "get", "/a"]);
     assert!(
         unchecked.stderr.contains("it demands a client certificate"),
         "{unchecked:?}"
@@ -217,11 +207,10 @@ fn large_responses_arrive_complete_over_tls() {
     }
     // Several responses on one connection, one of them far larger than the socket buffer.
     let mut command = Command::new("curl");
-    command.args(["-sS"]).args(tls_flags).args([
-        &url(0),
-        &fixture.member.url("/v2/keys/big?recursive=true"),
-        &url(3),
-    ]);
+    command
+        .args(["-sS"])
+        .args(tls_flags)
+        .args([&url(0), &fixture.member.url("/v2/keys/big?recursive=true"), &url(3)]);
     let got = run(&mut command, TIMEOUT);
     assert_eq!(got.ok().matches(&value).count(), 6);
     assert_eq!(got.stdout.matches("\"action\":\"get\"").count(), 3);

@@ -2,9 +2,7 @@
 
 use std::path::Path;
 
-use berth_harness::{
-    Berth, DockerCli, Engine, Leftovers, Process, Scratch, busybox_rootfs, clients, need_root, until,
-};
+use berth_harness::{Berth, DockerCli, Engine, Leftovers, Process, Scratch, busybox_rootfs, clients, need_root, until};
 
 use crate::berth;
 use crate::member::{Member, TIMEOUT, curl, flags, free_address};
@@ -22,11 +20,7 @@ fn expect_container_registers(docker: &DockerCli, ca: &Path, client_cert: &CertP
     let address = docker.ok(&["inspect", "--format", "{{.NetworkSettings.IPAddress}}", "web"]);
     let expected = format!("\"value\":\"{address}:80\"");
     until("the key of web", TIMEOUT, || {
-        let response = curl(
-            ca,
-            Some(client_cert),
-            &[&format!("{url}/v2/keys/services/web/80-tcp")],
-        );
+        let response = curl(ca, Some(client_cert), &[&format!("{url}/v2/keys/services/web/80-tcp")]);
         response.stdout.contains(&expected).then_some(())
     });
 }

@@ -18,13 +18,7 @@ struct TlsEngine {
 }
 
 impl TlsEngine {
-    fn start(
-        scratch: &Scratch,
-        test_ca: &TestCa,
-        pair: &CertPair,
-        crl: &Path,
-        privilege_split: bool,
-    ) -> Self {
+    fn start(scratch: &Scratch, test_ca: &TestCa, pair: &CertPair, crl: &Path, privilege_split: bool) -> Self {
         let mut args = vec!["--listen=tcp://127.0.0.1:0".to_owned(), "--tlsverify".to_owned()];
         args.extend(privilege_split.then(|| "--privilege-split".to_owned()));
         args.extend(flags(&[
@@ -49,12 +43,7 @@ impl TlsEngine {
 
     /// The HTTP status of a ping, or 000 if there was no response.
     fn ping_status(&self, ca: &TestCa, client_cert: &CertPair) -> String {
-        status(&curl(
-            &ca.pem,
-            Some(client_cert),
-            &[&format!("{}/_ping", self.url)],
-        ))
-        .to_owned()
+        status(&curl(&ca.pem, Some(client_cert), &[&format!("{}/_ping", self.url)])).to_owned()
     }
 }
 
@@ -119,11 +108,7 @@ fn check_certificate_reload(privilege_split: bool) {
     fs::write(&crl, "no list").unwrap();
     until("the reload error in the log", TIMEOUT, || {
         assert_eq!(fixture.ping_status(&new, &bob), "200");
-        fixture
-            .engine
-            .log()
-            .contains("keeping the old ones")
-            .then_some(())
+        fixture.engine.log().contains("keeping the old ones").then_some(())
     });
     assert_eq!(fixture.ping_status(&new, &alice), "000", "still revoked");
     assert_eq!(fixture.engine.log().matches("keeping the old ones").count(), 1);

@@ -22,10 +22,7 @@ fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
             format!("--cert-file={cert}"),
             "--cert-file: --key-file is needed with it",
         ),
-        (
-            format!("--key-file={key}"),
-            "--key-file: --cert-file is needed with it",
-        ),
+        (format!("--key-file={key}"), "--key-file: --cert-file is needed with it"),
         (
             format!("{client_flags} --client-cert-auth"),
             "--client-cert-auth: it has no effect without --trusted-ca-file",
@@ -51,9 +48,7 @@ fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
             "--peer-cert-file: it has no effect without --peer-trusted-ca-file",
         ),
         (
-            format!(
-                "{peer_flags} --peer-ca-file={ca} --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a"
-            ),
+            format!("{peer_flags} --peer-ca-file={ca} --peer-cert-allowed-cn=a --peer-cert-allowed-hostname=a"),
             "--peer-cert-allowed-cn: cannot be used with --peer-cert-allowed-hostname",
         ),
         (
@@ -87,18 +82,10 @@ fn conflicting_flags_are_named_in_the_error() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     for (args, expected_error) in cases(&test_ca) {
         let flags: Vec<String> = args.split(' ').map(str::to_owned).collect();
-        let mut member = Member::spawn(
-            &scratch,
-            "m0",
-            (taken.local_addr().unwrap(), free_address()),
-            &flags,
-        );
+        let mut member = Member::spawn(&scratch, "m0", (taken.local_addr().unwrap(), free_address()), &flags);
         assert_eq!(member.wait_exit(), 1, "{args}");
         let log = member.log();
-        assert!(
-            log.contains(expected_error),
-            "{args}: no {expected_error:?} in {log}"
-        );
+        assert!(log.contains(expected_error), "{args}: no {expected_error:?} in {log}");
         std::fs::remove_file(scratch.join("m0.log")).unwrap();
     }
 }
@@ -128,10 +115,7 @@ fn schemes_choose_tls_for_each_address() {
     );
     let missing_cert = spawn("https://127.0.0.1:0", &[]);
     assert!(
-        missing_cert.code == 1
-            && missing_cert
-                .stderr
-                .contains("--cert-file: needed, since the addresses"),
+        missing_cert.code == 1 && missing_cert.stderr.contains("--cert-file: needed, since the addresses"),
         "{missing_cert:?}"
     );
     // Listen on one HTTP and one HTTPS address.

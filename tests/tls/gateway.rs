@@ -184,10 +184,7 @@ fn etcd_proxy_mode_uses_one_certificate_for_both_sides_and_peer_tls() {
         ("peer-trusted-ca-file", &test_ca.pem),
     ]);
     let mut args = tls_flags.clone();
-    let auth_flags = [
-        "--client-cert-auth".to_owned(),
-        "--peer-client-cert-auth".to_owned(),
-    ];
+    let auth_flags = ["--client-cert-auth".to_owned(), "--peer-client-cert-auth".to_owned()];
     args.extend(auth_flags.clone());
     let member = Member::start(&scratch, "m", &args);
     let etcd = scratch.join("etcd");
@@ -272,11 +269,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
         })
         .collect();
     until("two members", TIMEOUT, || {
-        let response = curl(
-            &test_ca.pem,
-            None,
-            &[&format!("http://{}/v2/members", started[0].0)],
-        );
+        let response = curl(&test_ca.pem, None, &[&format!("http://{}/v2/members", started[0].0)]);
         (response.stdout.matches("peerURLs").count() == 2 && status(&response) == "200").then_some(())
     });
     // A discovery service with an untrusted certificate is rejected.

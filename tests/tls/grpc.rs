@@ -52,12 +52,7 @@ fn alpn_selects_http2_for_grpc_and_http1_when_both_are_offered() {
     );
     assert_eq!(etcdctl(&member, &test_ca, Some(&alice), "put k go").ok(), "OK");
     for client_cert in [None, Some(&stranger)] {
-        let refused = etcdctl(
-            &member,
-            &test_ca,
-            client_cert,
-            "--command-timeout=1s put k stranger",
-        );
+        let refused = etcdctl(&member, &test_ca, client_cert, "--command-timeout=1s put k stranger");
         refused.assert_fails("deadline exceeded");
     }
 
@@ -98,26 +93,15 @@ fn certificate_cn_authenticates_the_user_in_v3() {
     }
     assert_eq!(run_as(&alice, "put /app/k 1").ok(), "OK");
     assert_eq!(run_as(&root, "put /other 2").ok(), "OK");
-    for (client_cert, line) in [
-        (&alice, "get /other"),
-        (&alice, "user list"),
-        (&stranger, "get /app/k"),
-    ] {
+    for (client_cert, line) in [(&alice, "get /other"), (&alice, "user list"), (&stranger, "get /app/k")] {
         run_as(client_cert, line).assert_fails("permission denied");
     }
     // A password takes precedence over the certificate, and a user without a password cannot log in with an empty one.
     assert_eq!(run_as(&stranger, "--user root:pw get /other").ok(), "/other\n2");
     run_as(&root, "--user root:bad get /other").assert_fails("authentication failed");
     let log_in = member.url("/v3/auth/authenticate");
-    let empty = curl(
-        &test_ca.pem,
-        Some(&stranger),
-        &["-d", r#"{"name":"alice"}"#, &log_in],
-    );
-    assert!(
-        !empty.stdout.contains("token") && status(&empty) != "200",
-        "{empty:?}"
-    );
+    let empty = curl(&test_ca.pem, Some(&stranger), &["-d", r#"{"name":"alice"}"#, &log_in]);
+    assert!(!empty.stdout.contains("token") && status(&empty) != "200", "{empty:?}");
 
     let range = member.url("/v3/kv/range");
     let other = ["-d", r#"{"key":"L290aGVy"}"#, &range];

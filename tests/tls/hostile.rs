@@ -48,10 +48,7 @@ impl Fixture {
     }
 
     fn assert_healthy(&self) {
-        for (url, expected) in [
-            (self.member.url("/version"), "200"),
-            (self.member.peer_url(), "501"),
-        ] {
+        for (url, expected) in [(self.member.url("/version"), "200"), (self.member.peer_url(), "501")] {
             let response = curl(&self.test_ca.pem, Some(&self.good), &[&url]);
             assert_eq!(status(&response), expected, "{response:?}");
         }
@@ -152,9 +149,5 @@ fn random_bytes_do_no_harm() {
         }
     }
     fixture.assert_healthy();
-    assert!(
-        !fixture.member.log().contains("panicked"),
-        "{}",
-        fixture.member.log()
-    );
+    assert!(!fixture.member.log().contains("panicked"), "{}", fixture.member.log());
 }

@@ -50,11 +50,7 @@ impl Member {
             .args(["--listen-peer", &peer.to_string()])
             .args(extra_args);
         let process = Process::start(&mut command, &scratch.join(&format!("{name}.log")));
-        Member {
-            client,
-            peer,
-            process,
-        }
+        Member { client, peer, process }
     }
 
     /// Spawns the store on free ports and waits until it is ready.

@@ -73,20 +73,8 @@ const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
     ("plain", RSA, "ca", "", true),
     ("usual", RSA, "ca", CLIENT_AUTH_EXTENSION, true),
     ("authority", RSA, "ca", "basicConstraints=CA:TRUE\n", true),
-    (
-        "any-use",
-        RSA,
-        "ca",
-        "extendedKeyUsage=anyExtendedKeyUsage\n",
-        true,
-    ),
-    (
-        "policies",
-        RSA,
-        "ca",
-        "certificatePolicies=critical,1.2.3.4\n",
-        true,
-    ),
+    ("any-use", RSA, "ca", "extendedKeyUsage=anyExtendedKeyUsage\n", true),
+    ("policies", RSA, "ca", "certificatePolicies=critical,1.2.3.4\n", true),
     ("for-servers", RSA, "ca", "extendedKeyUsage=serverAuth\n", false),
     ("odd-extension", RSA, "ca", "1.2.3.4=critical,ASN1:NULL\n", false),
     (
@@ -158,13 +146,7 @@ fn is_accepted(workdir: &OpensslDir, name: &str, url: &str) -> bool {
         workdir.path(&format!("{name}.crt")),
         workdir.path(&format!("{name}.key")),
     );
-    let args = [
-        "--cert",
-        cert.to_str().unwrap(),
-        "--key",
-        key.to_str().unwrap(),
-        url,
-    ];
+    let args = ["--cert", cert.to_str().unwrap(), "--key", key.to_str().unwrap(), url];
     let response = curl(&workdir.path("ca.crt"), None, &args);
     let code = status(&response);
     assert!(["200", "000"].contains(&code), "{name}: {response:?}");
@@ -211,10 +193,7 @@ fn accepts_the_same_client_certificates_as_etcd() {
         ("key-file", &workdir.path("server.key")),
         ("trusted-ca-file", &workdir.path("trusted.crt")),
     ]);
-    let args: Vec<String> = args
-        .into_iter()
-        .chain(["--client-cert-auth".to_owned()])
-        .collect();
+    let args: Vec<String> = args.into_iter().chain(["--client-cert-auth".to_owned()]).collect();
     let member = Member::start(&scratch, "m0", &args);
     let (_etcd, etcd_url) = etcd(&scratch, &workdir);
     let self_signed = [("own", true), ("own-authority", true)];

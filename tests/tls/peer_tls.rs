@@ -49,15 +49,7 @@ impl Cluster {
     fn request(&self, index: usize, method: &str, target: &str, body: &str) -> Option<Response> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         let timeout = Duration::from_secs(10);
-        request_within(
-            self.addresses[index].0,
-            method,
-            target,
-            &form,
-            body.as_bytes(),
-            timeout,
-        )
-        .ok()
+        request_within(self.addresses[index].0, method, target, &form, body.as_bytes(), timeout).ok()
     }
 
     /// Writes on one member and checks the value with a quorum read on another.
@@ -193,11 +185,7 @@ fn three_members_with_peer_auto_tls() {
 fn auto_tls_generates_a_certificate_for_the_client_port() {
     let scratch = Scratch::new();
     let member = Member::start(&scratch, "m0", &["--auto-tls".to_owned()]);
-    let cert = scratch
-        .join("m0")
-        .join("fixtures")
-        .join("client")
-        .join("cert.pem");
+    let cert = scratch.join("m0").join("fixtures").join("client").join("cert.pem");
     // The certificate is self-signed and valid for the listen address.
     let response = curl(&cert, None, &[&member.url("/v2/machines")]);
     assert_eq!(response.stdout, format!("https://{}\n200", member.client));

@@ -52,11 +52,7 @@ fn certificate_reloads_while_a_watch_stays_open() {
         (status(&response) == "200").then_some(())
     });
     let by_old = curl(&old.pem, None, &[&member.url("/version")]);
-    assert_eq!(
-        status(&by_old),
-        "000",
-        "the old CA does not verify the new certificate"
-    );
+    assert_eq!(status(&by_old), "000", "the old CA does not verify the new certificate");
     put(&new.pem, None, &member, "second");
     expect_event("second");
     // An invalid certificate file is ignored and logged once.

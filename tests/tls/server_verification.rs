@@ -20,10 +20,7 @@ fn serve(scratch: &Scratch, pair: &CertPair, extra_args: &[&str]) -> (Process, S
         .arg("-key")
         .arg(&pair.key)
         .args(extra_args);
-    let mut process = Process::start(
-        &mut command,
-        &scratch.join(&format!("openssl-{}.log", address.port())),
-    );
+    let mut process = Process::start(&mut command, &scratch.join(&format!("openssl-{}.log", address.port())));
     until("openssl's server", TIMEOUT, || {
         assert!(process.exit_status().is_none(), "{}", process.output());
         std::net::TcpStream::connect(address).ok().map(drop)
@@ -131,11 +128,7 @@ fn cli_explains_server_certificate_errors() {
         let (_server, address) = serve(&scratch, &case.pair, case.extra_args);
         let failed = get(address, &["--ca-file", &ca]);
         assert_eq!(failed.code, 2, "{}: {failed:?}", case.name);
-        assert!(
-            failed.stderr.contains(case.cli_error),
-            "{}: {failed:?}",
-            case.name
-        );
+        assert!(failed.stderr.contains(case.cli_error), "{}: {failed:?}", case.name);
     }
     let (_server, address) = serve(&scratch, &test_ca.issue_valid("good", "m1"), &[]);
     let failed = get(address, &[]);
@@ -167,12 +160,7 @@ fn members_log_peer_certificate_errors() {
         args.push(format!(
             "--initial-cluster=n{index}=https://{peer_address},x=https://{address}"
         ));
-        let member = Member::spawn(
-            &scratch,
-            &format!("n{index}"),
-            (free_address(), peer_address),
-            &args,
-        );
+        let member = Member::spawn(&scratch, &format!("n{index}"), (free_address(), peer_address), &args);
         until(case.name, TIMEOUT, || {
             let log = member.log();
             let line = log.lines().find(|line| line.contains("cannot reach a member"))?;

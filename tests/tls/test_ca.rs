@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationList, CertificateRevocationListParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
-    SerialNumber, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
+    date_time_ymd,
 };
 
 /// Validity periods, as (start year, end year).
@@ -71,14 +71,7 @@ impl TestCa {
     }
 
     /// Issues a certificate with the given file name, common name, SANs, key usage and validity years.
-    pub(crate) fn sign(
-        &self,
-        file: &str,
-        name: &str,
-        hosts: &[&str],
-        usage: CertUsage,
-        years: (i32, i32),
-    ) -> CertPair {
+    pub(crate) fn sign(&self, file: &str, name: &str, hosts: &[&str], usage: CertUsage, years: (i32, i32)) -> CertPair {
         let (params, serial) = self.cert_params(name, hosts, usage, years);
         let key = KeyPair::generate().unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
@@ -98,13 +91,7 @@ impl TestCa {
         self.write(file, &cert.pem(), &key, serial)
     }
 
-    fn cert_params(
-        &self,
-        name: &str,
-        hosts: &[&str],
-        usage: CertUsage,
-        years: (i32, i32),
-    ) -> (CertificateParams, u64) {
+    fn cert_params(&self, name: &str, hosts: &[&str], usage: CertUsage, years: (i32, i32)) -> (CertificateParams, u64) {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -114,10 +101,7 @@ impl TestCa {
         params.extended_key_usages = match usage {
             CertUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
             CertUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            CertUsage::Both => vec![
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ],
+            CertUsage::Both => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
         };
         let serial = self.next_serial.get();
         self.next_serial.set(serial + 1);

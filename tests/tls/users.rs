@@ -25,47 +25,29 @@ fn certificate_cn_authenticates_the_user() {
         status(&curl(&test_ca.pem, Some(client_cert), &args)).to_owned()
     };
     let role = r#"{"role":"r","permissions":{"kv":{"read":["/a/*"],"write":["/a/*"]}}}"#;
-    assert_eq!(
-        status_as(&stranger, "PUT", "/v2/auth/roles/r", &["-d", role]),
-        "201"
-    );
+    assert_eq!(status_as(&stranger, "PUT", "/v2/auth/roles/r", &["-d", role]), "201");
     let user = r#"{"user":"alice","password":"pw","roles":["r"]}"#;
     assert_eq!(
         status_as(&stranger, "PUT", "/v2/auth/users/alice", &["-d", user]),
         "200"
     );
     let user = r#"{"user":"root","password":"pw"}"#;
-    assert_eq!(
-        status_as(&stranger, "PUT", "/v2/auth/users/root", &["-d", user]),
-        "201"
-    );
+    assert_eq!(status_as(&stranger, "PUT", "/v2/auth/users/root", &["-d", user]), "201");
     assert_eq!(status_as(&stranger, "PUT", "/v2/auth/enable", &[]), "200");
     // A certificate whose CN is not a user gets the guest role, which initially has full access to keys and
     // nothing else.
-    assert_eq!(
-        status_as(&stranger, "PUT", "/v2/keys/b", &["-d", "value=1"]),
-        "201"
-    );
+    assert_eq!(status_as(&stranger, "PUT", "/v2/keys/b", &["-d", "value=1"]), "201");
     assert_eq!(status_as(&stranger, "GET", "/v2/auth/users", &[]), "401");
     assert_eq!(status_as(&alice, "DELETE", "/v2/auth/roles/guest", &[]), "401");
     assert_eq!(status_as(&root, "DELETE", "/v2/auth/roles/guest", &[]), "200");
     assert_eq!(status_as(&stranger, "GET", "/v2/keys/b", &[]), "401");
-    assert_eq!(
-        status_as(&alice, "PUT", "/v2/keys/a/k", &["-d", "value=1"]),
-        "201"
-    );
+    assert_eq!(status_as(&alice, "PUT", "/v2/keys/a/k", &["-d", "value=1"]), "201");
     assert_eq!(status_as(&alice, "GET", "/v2/keys/b", &[]), "401");
     assert_eq!(status_as(&root, "GET", "/v2/keys/b", &[]), "200");
     // A password takes precedence over the certificate, even if it is wrong.
-    assert_eq!(
-        status_as(&stranger, "GET", "/v2/keys/b", &["-u", "root:pw"]),
-        "200"
-    );
+    assert_eq!(status_as(&stranger, "GET", "/v2/keys/b", &["-u", "root:pw"]), "200");
     assert_eq!(status_as(&root, "GET", "/v2/keys/b", &["-u", "alice:pw"]), "401");
     assert_eq!(status_as(&root, "GET", "/v2/keys/b", &["-u", "root:bad"]), "401");
-    assert_eq!(
-        status_as(&root, "DELETE", "/v2/members/1", &["-u", "alice:pw"]),
-        "401"
-    );
+    assert_eq!(status_as(&root, "DELETE", "/v2/members/1", &["-u", "alice:pw"]), "401");
     assert_eq!(status_as(&root, "DELETE", "/v2/members/1", &[]), "404");
 }

@@ -47,11 +47,7 @@ pub(crate) fn add_users(address: SocketAddr) {
         ("enable", ""),
     ] {
         let response = form_request(address, "PUT", &format!("/v2/auth/{target}"), body);
-        assert!(
-            matches!(response.status, 200 | 201),
-            "{target}: {}",
-            response.text()
-        );
+        assert!(matches!(response.status, 200 | 201), "{target}: {}", response.text());
     }
 }
 

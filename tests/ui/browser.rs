@@ -175,19 +175,13 @@ impl Browser {
             ("Emulation.setDeviceMetricsOverride", size),
             ("Emulation.setEmulatedMedia", theme),
         ] {
-            self.execute(
-                "/goog/cdp/execute",
-                &json!({"cmd": command, "params": parameters}),
-            );
+            self.execute("/goog/cdp/execute", &json!({"cmd": command, "params": parameters}));
         }
     }
 
     /// Takes a screenshot, as a base64-encoded PNG.
     pub(crate) fn screenshot(&self) -> String {
         let path = format!("/session{}/screenshot", self.session);
-        self.send("GET", &path, "").json()["value"]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        self.send("GET", &path, "").json()["value"].as_str().unwrap().to_owned()
     }
 }

@@ -38,7 +38,5 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
         browser
     });
     hosts.process(1).kill();
-    hosts
-        .lan
-        .on_host(0, || browser.wait_text(".group .bad", "silent for"));
+    hosts.lan.on_host(0, || browser.wait_text(".group .bad", "silent for"));
 }

@@ -23,10 +23,7 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     browser.click(SAVE_BUTTON);
     browser.wait_text(".panel [role=status]", "saved");
     assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
-    let node = fixture
-        .request("GET", "/v2/keys/notes/a%20b/50%25%3F%23", "")
-        .json()["node"]
-        .clone();
+    let node = fixture.request("GET", "/v2/keys/notes/a%20b/50%25%3F%23", "").json()["node"].clone();
     assert!((400..=500).contains(&node["ttl"].as_u64().unwrap()), "{node}");
     // Nothing is deleted until the dialog is confirmed.
     browser.click(".panel .danger");
@@ -75,9 +72,7 @@ pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     fixture.put("/shared", "value=yours");
     browser.wait_text(".conflict pre", "yours");
     browser.click(".conflict button");
-    browser.wait(&format!(
-        "document.querySelector('{VALUE_FIELD}').value === 'yours'"
-    ));
+    browser.wait(&format!("document.querySelector('{VALUE_FIELD}').value === 'yours'"));
 }
 
 pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixture) {
@@ -93,13 +88,9 @@ pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixtur
     }
     let document = r#"{"name":"NAME","state":"__proto__","tags":{},"ports":[null],"attributes":{"__proto__":"NAME"},"host":"javascript:1"}"#;
     let document = document.replace("NAME", &value.replace('"', "\\\""));
-    fixture.put(
-        &format!("/services/_instances/{name}/1"),
-        &format!("value={document}"),
-    );
+    fixture.put(&format!("/services/_instances/{name}/1"), &format!("value={document}"));
     fixture.put("/services/_instances/none/1", "value=[");
-    let javascript_link =
-        r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
+    let javascript_link = r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
     fixture.put("/services/_instances/lure/1", &format!("value={javascript_link}"));
     fixture.show(&format!("keys/hostile/{name}"));
     browser.wait_text(".row .name", "<img src=x");
@@ -112,8 +103,7 @@ pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixtur
     browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait_text(".facts dd", "<script>");
     assert_eq!(browser.run("return document.title"), "Services · Berth");
-    let count_injected =
-        "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
+    let count_injected = "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
     assert_eq!(browser.run(count_injected), 0);
 }
 

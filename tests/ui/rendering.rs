@@ -15,10 +15,7 @@ pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
     browser.wait_text(".command", "docker run -d --name web");
     browser.press("2");
     browser.wait_text("h2", "No key here");
-    browser.wait_text(
-        ".command",
-        &format!("curl -X PUT {}/v2/keys/message", fixture.url()),
-    );
+    browser.wait_text(".command", &format!("curl -X PUT {}/v2/keys/message", fixture.url()));
 }
 
 /// Writes a service instance record as an engine would, plus its address key if it is healthy.

@@ -105,10 +105,7 @@ mod tests {
         ] {
             let parsed: ServiceArg = text.parse().expect(text);
             let listen = parsed.listen.as_deref();
-            assert_eq!(
-                (parsed.name.as_str(), parsed.port, parsed.protocol, listen),
-                expected
-            );
+            assert_eq!((parsed.name.as_str(), parsed.port, parsed.protocol, listen), expected);
         }
         for text in [
             "",

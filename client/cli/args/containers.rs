@@ -83,12 +83,7 @@ pub(crate) struct RunArgs {
     pub(crate) restart: Option<String>,
 
     /// Publish a port of the container on the host
-    #[arg(
-        short,
-        long,
-        value_name = "[IP:][HOST:]PORT[/PROTO]",
-        help_heading = "Network"
-    )]
+    #[arg(short, long, value_name = "[IP:][HOST:]PORT[/PROTO]", help_heading = "Network")]
     pub(crate) publish: Vec<String>,
     /// Publish all exposed ports on free ports of the host
     #[arg(short = 'P', long, help_heading = "Network")]
@@ -100,12 +95,7 @@ pub(crate) struct RunArgs {
     #[arg(long, visible_alias = "net", value_name = "NETWORK", help_heading = "Network")]
     pub(crate) network: Option<String>,
     /// Add a network alias
-    #[arg(
-        long,
-        visible_alias = "net-alias",
-        value_name = "NAME",
-        help_heading = "Network"
-    )]
+    #[arg(long, visible_alias = "net-alias", value_name = "NAME", help_heading = "Network")]
     pub(crate) network_alias: Vec<String>,
     /// Static IPv4 address, in a network with a user-configured subnet
     #[arg(long, value_name = "ADDRESS", help_heading = "Network")]
@@ -135,12 +125,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DOMAIN", help_heading = "Network")]
     pub(crate) dns_search: Vec<String>,
     /// Options of the container's resolver
-    #[arg(
-        long,
-        visible_alias = "dns-opt",
-        value_name = "OPTION",
-        help_heading = "Network"
-    )]
+    #[arg(long, visible_alias = "dns-opt", value_name = "OPTION", help_heading = "Network")]
     pub(crate) dns_option: Vec<String>,
 
     /// Mount a volume or a directory of the host
@@ -163,12 +148,7 @@ pub(crate) struct RunArgs {
     #[arg(short, long, value_name = "SIZE", help_heading = "Limits")]
     pub(crate) memory: Option<String>,
     /// Limit on memory plus swap; -1 for unlimited
-    #[arg(
-        long,
-        value_name = "SIZE",
-        allow_hyphen_values = true,
-        help_heading = "Limits"
-    )]
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Limits")]
     pub(crate) memory_swap: Option<String>,
     /// Memory soft limit, reserved when the host is low on memory
     #[arg(long, value_name = "SIZE", help_heading = "Limits")]

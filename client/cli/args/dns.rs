@@ -19,13 +19,7 @@ pub(crate) struct DnsFlags {
     )]
     pub(crate) listen_dns: Option<Vec<String>>,
     /// Domain of all services: SERVICE.berth. An empty value disables service names
-    #[arg(
-        long,
-        env,
-        value_name = "DOMAIN",
-        default_value = "berth",
-        help_heading = "DNS"
-    )]
+    #[arg(long, env, value_name = "DOMAIN", default_value = "berth", help_heading = "DNS")]
     pub(crate) dns_suffix: String,
 }
 
@@ -35,13 +29,7 @@ pub(crate) struct StoreDnsFlags {
     #[command(flatten)]
     pub(crate) listen: DnsFlags,
     /// Key prefix that --listen-dns serves records from; must match the engines' prefix
-    #[arg(
-        long,
-        env,
-        value_name = "KEY",
-        default_value = "/services",
-        help_heading = "DNS"
-    )]
+    #[arg(long, env, value_name = "KEY", default_value = "/services", help_heading = "DNS")]
     pub(crate) prefix: String,
     /// Store user that --listen-dns reads as, needed after `berth auth enable`
     #[arg(

@@ -87,10 +87,7 @@ pub(crate) fn parse(
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let text = to_utf8(arg)?;
-        if let Some((_, reason)) = flags::UNSUPPORTED_COMMANDS
-            .iter()
-            .find(|(command, _)| *command == text)
-        {
+        if let Some((_, reason)) = flags::UNSUPPORTED_COMMANDS.iter().find(|(command, _)| *command == text) {
             return Err(config_error(format!("'etcd {text}' is not supported: {reason}")));
         }
         let bare = text
@@ -189,17 +186,12 @@ impl ParsedFlags {
             .collect();
         if !ignored.is_empty() {
             let ignored = ignored.join(", ");
-            self.warnings.push(format!(
-                "--config-file: only the file is used, {ignored} is ignored"
-            ));
+            self.warnings
+                .push(format!("--config-file: only the file is used, {ignored} is ignored"));
         }
         self.values.clear();
         for setting in settings {
-            let Setting {
-                name,
-                value,
-                location,
-            } = setting;
+            let Setting { name, value, location } = setting;
             let known = FLAGS
                 .iter()
                 .find(|(known, kind, _)| *known == name && !matches!(kind, FlagKind::Removed(_)));
@@ -238,9 +230,7 @@ impl ParsedFlags {
                     self.warnings.push(format!("--{name} has no effect: {reason}"));
                 }
                 FlagKind::Removed(hint) => {
-                    return Err(config_error(format!(
-                        "--{name} is not supported any more: {hint}"
-                    )));
+                    return Err(config_error(format!("--{name} is not supported any more: {hint}")));
                 }
             }
         }
@@ -286,10 +276,7 @@ mod tests {
             assert_eq!(server_flags(args, &[]).get("name"), Some("a"), "{args}");
         }
         let line = server_flags("--debug --enable-v2=T --name --odd -snapshot=false", &[]);
-        assert_eq!(
-            (line.get("debug"), line.get("name")),
-            (Some("true"), Some("--odd"))
-        );
+        assert_eq!((line.get("debug"), line.get("name")), (Some("true"), Some("--odd")));
         assert_eq!(
             line.warnings,
             ["--snapshot has no effect: it is an etcd 0.4 flag that 2.x also ignores"]
@@ -362,11 +349,7 @@ mod tests {
                 "'etcd grpc-proxy' is not supported: 'berth proxy', or --proxy on, passes gRPC on to the members",
             ),
             ("--config-file x", 1, "gone: no such file"),
-            (
-                "--config-file odd",
-                1,
-                "odd line 1: nam: there is no such setting",
-            ),
+            ("--config-file odd", 1, "odd line 1: nam: there is no such setting"),
             (
                 "--config-file bad",
                 1,
@@ -386,14 +369,8 @@ mod tests {
             let error = parse_args(args, &[]).expect_err(args);
             assert_eq!((error.code, error.message.as_str()), (code, text));
         }
-        server_flags(
-            "--proxy off --client-cert-auth=false --cert-file= --logger zap",
-            &[],
-        );
+        server_flags("--proxy off --client-cert-auth=false --cert-file= --logger zap", &[]);
         let error = parse_args("", &[("ETCD_DEBUG", "x")]).expect_err("a bad variable");
-        assert_eq!(
-            error.message,
-            "invalid boolean value \"x\" for ETCD_DEBUG: parse error"
-        );
+        assert_eq!(error.message, "invalid boolean value \"x\" for ETCD_DEBUG: parse error");
     }
 }

@@ -7,8 +7,8 @@ use clap::{Args as _, Command, Subcommand as _};
 
 use super::{
     ClusterCommand, ComposeArgs, DevArgs, DockerCommand, EngineArgs, GetArgs, GlobalFlags, ImportCommandArgs,
-    InspectArgs, LogsArgs, LookupArgs, LsArgs, MemberArgs, PsArgs, RmArgs, RunArgs, SetArgs, StopArgs,
-    StoreArgs, StoreClientFlags, WhyArgs, env_vars,
+    InspectArgs, LogsArgs, LookupArgs, LsArgs, MemberArgs, PsArgs, RmArgs, RunArgs, SetArgs, StopArgs, StoreArgs,
+    StoreClientFlags, WhyArgs, env_vars,
 };
 
 type AddFlags = fn(Command) -> Command;
@@ -76,12 +76,8 @@ mod tests {
             let single = parser_for(&["berth".into(), name.into()]);
             assert_eq!(flags(&single), flags(&complete));
             // The position in the list of commands is all that may differ.
-            let described = |parser: &Command| {
-                format!(
-                    "{:?}",
-                    parser.find_subcommand(name).unwrap().clone().display_order(0)
-                )
-            };
+            let described =
+                |parser: &Command| format!("{:?}", parser.find_subcommand(name).unwrap().clone().display_order(0));
             assert_eq!(described(&single), described(&complete), "{name}");
         }
     }

@@ -4,11 +4,10 @@ use clap::{Args, Subcommand};
 
 use super::output_flag::DriverOptions;
 use super::{
-    AttachArgs, BuildArgs, CommitArgs, CpArgs, DiffArgs, EventsArgs, ExecArgs, ExportContainerArgs,
-    HistoryArgs, ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs,
-    PauseArgs, PortArgs, PsArgs, PullArgs, PushArgs, RenameArgs, RestartArgs, RmArgs, RmiArgs, RunArgs,
-    SaveArgs, SearchArgs, StartArgs, StatsArgs, StopArgs, TagArgs, TopArgs, UnpauseArgs, UpdateContainerArgs,
-    WaitArgs,
+    AttachArgs, BuildArgs, CommitArgs, CpArgs, DiffArgs, EventsArgs, ExecArgs, ExportContainerArgs, HistoryArgs,
+    ImagesArgs, ImportArgs, InspectArgs, KillArgs, LoadArgs, LoginArgs, LogoutArgs, LogsArgs, PauseArgs, PortArgs,
+    PsArgs, PullArgs, PushArgs, RenameArgs, RestartArgs, RmArgs, RmiArgs, RunArgs, SaveArgs, SearchArgs, StartArgs,
+    StatsArgs, StopArgs, TagArgs, TopArgs, UnpauseArgs, UpdateContainerArgs, WaitArgs,
 };
 
 /// The docker commands whose names do not overlap with other berth commands.

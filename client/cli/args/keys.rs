@@ -467,12 +467,7 @@ pub(crate) struct ImportCommandArgs {
     #[arg(long, value_name = "FILE", requires_all = ["etcd", "etcd_key"], help_heading = "From etcd 3")]
     pub(crate) etcd_cert: Option<PathBuf>,
     /// Private key of --etcd-cert
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "etcd_cert",
-        help_heading = "From etcd 3"
-    )]
+    #[arg(long, value_name = "FILE", requires = "etcd_cert", help_heading = "From etcd 3")]
     pub(crate) etcd_key: Option<PathBuf>,
 }
 

@@ -74,14 +74,7 @@ mod tests {
                 (server, path)
             );
         }
-        for text in [
-            "",
-            "a.example",
-            "ftp://h",
-            "http://",
-            "http://u:p@h/",
-            "http://h:x/",
-        ] {
+        for text in ["", "a.example", "ftp://h", "http://", "http://u:p@h/", "http://h:x/"] {
             assert!(parse_url(text).is_err(), "{text}");
         }
     }

@@ -123,10 +123,7 @@ impl std::str::FromStr for ServiceAddress {
         let (host, port) = address.rsplit_once(':').ok_or("it must be HOST:PORT or :PORT")?;
         let port = port.parse().ok().filter(|port| *port > 0);
         let port = port.ok_or("the port is not a number from 1 to 65535")?;
-        let ip = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .parse::<IpAddr>();
+        let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
         if host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) {
             return Err("other hosts cannot reach this address: use another one, or omit the host");
         }
@@ -182,12 +179,7 @@ mod tests {
 
     #[test]
     fn parses_addresses_and_checks() {
-        for text in [
-            "10.0.0.5:5432/tcp",
-            "db.example:53/udp",
-            "[fd00::1]:80/tcp",
-            ":80/tcp",
-        ] {
+        for text in ["10.0.0.5:5432/tcp", "db.example:53/udp", "[fd00::1]:80/tcp", ":80/tcp"] {
             assert_eq!(
                 text.parse::<ServiceAddress>().map(|address| address.to_string()),
                 Ok(text.to_owned())
@@ -223,10 +215,7 @@ mod tests {
             let Ok(ServiceCheck::Url(endpoint, parsed_path)) = parse_check(text) else {
                 panic!("{text}")
             };
-            assert_eq!(
-                (endpoint.to_string().as_str(), parsed_path.as_str()),
-                (server, path)
-            );
+            assert_eq!((endpoint.to_string().as_str(), parsed_path.as_str()), (server, path));
         }
         for text in [
             "",

@@ -41,22 +41,10 @@ pub(crate) struct StoreFlags {
     )]
     pub(crate) listen_peer: String,
     /// Client URLs to advertise; defaults to the client listen addresses
-    #[arg(
-        long,
-        env,
-        value_name = "URL[,..]",
-        value_delimiter = ',',
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "URL[,..]", value_delimiter = ',', help_heading = "Store")]
     pub(crate) advertise_client_urls: Vec<String>,
     /// Peer URLs to advertise to the other members; defaults to the peer listen address
-    #[arg(
-        long,
-        env,
-        value_name = "URL[,..]",
-        value_delimiter = ',',
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "URL[,..]", value_delimiter = ',', help_heading = "Store")]
     pub(crate) initial_advertise_peer_urls: Vec<String>,
     /// All initial members of the cluster, including this one; defaults to a single-member cluster
     ///
@@ -169,22 +157,10 @@ pub(crate) struct StoreFlags {
     #[command(flatten)]
     pub(crate) v3: V3Flags,
     /// Allowed CORS origins, comma-separated; * for all
-    #[arg(
-        long,
-        env,
-        value_name = "ORIGIN[,..]",
-        default_value = "",
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "ORIGIN[,..]", default_value = "", help_heading = "Store")]
     pub(crate) cors: String,
     /// Allowed Host header values for non-TLS requests; others are rejected. Unset or * allows all
-    #[arg(
-        long,
-        env,
-        value_name = "HOST[,..]",
-        value_delimiter = ',',
-        help_heading = "Store"
-    )]
+    #[arg(long, env, value_name = "HOST[,..]", value_delimiter = ',', help_heading = "Store")]
     pub(crate) host_whitelist: Vec<String>,
     /// Additional addresses that serve only /metrics and /health; https:// uses the client TLS settings
     #[arg(
@@ -229,13 +205,7 @@ fn parse_host(text: &str) -> Result<String, String> {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EngineFlags {
     /// Directory for sockets and files that need not survive a reboot
-    #[arg(
-        long,
-        env,
-        value_name = "DIR",
-        default_value = "/run/berth",
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "DIR", default_value = "/run/berth", help_heading = "Engine")]
     pub(crate) run_dir: PathBuf,
     /// Socket of the Docker Engine API
     #[arg(
@@ -310,25 +280,13 @@ pub(crate) struct EngineFlags {
     pub(crate) registry_mirror: Vec<String>,
     /// Registry (HOST, HOST:PORT or a network) to use without verified TLS, as registries on this host always are; may be given
     /// several times
-    #[arg(
-        long,
-        env,
-        value_name = "HOST",
-        value_delimiter = ',',
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "HOST", value_delimiter = ',', help_heading = "Engine")]
     pub(crate) insecure_registry: Vec<String>,
     /// Name of the nftables table
     #[arg(long, env, default_value = "berth", help_heading = "Engine")]
     pub(crate) table: String,
     /// Name of the containers' parent cgroup
-    #[arg(
-        long,
-        env,
-        value_name = "NAME",
-        default_value = "berth",
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "NAME", default_value = "berth", help_heading = "Engine")]
     pub(crate) cgroup_parent: String,
     /// Run containers in a user namespace: container root maps to an unprivileged host user
     ///
@@ -379,13 +337,7 @@ pub(crate) struct EngineFlags {
     )]
     pub(crate) store_username: Option<String>,
     /// Key prefix under which containers are registered
-    #[arg(
-        long,
-        env,
-        value_name = "KEY",
-        default_value = "/services",
-        help_heading = "Engine"
-    )]
+    #[arg(long, env, value_name = "KEY", default_value = "/services", help_heading = "Engine")]
     pub(crate) prefix: String,
     /// Key layouts for registrations, comma-separated: plain, json, skydns, registrator, traefik
     #[arg(
@@ -403,11 +355,7 @@ pub(crate) struct EngineFlags {
 
 /// Name, value and help text of each registration layout.
 const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
-    (
-        "plain",
-        RegistryLayout::Plain,
-        "PREFIX/NAME/PORT-PROTOCOL with ip:port",
-    ),
+    ("plain", RegistryLayout::Plain, "PREFIX/NAME/PORT-PROTOCOL with ip:port"),
     (
         "json",
         RegistryLayout::Json,
@@ -418,11 +366,7 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
         RegistryLayout::Skydns,
         "Records of SkyDNS and CoreDNS for the domain skydns.local",
     ),
-    (
-        "registrator",
-        RegistryLayout::Registrator,
-        "The keys of registrator",
-    ),
+    ("registrator", RegistryLayout::Registrator, "The keys of registrator"),
     (
         "traefik",
         RegistryLayout::Traefik,

@@ -102,10 +102,7 @@ fn parse_wait(text: &str) -> Result<Debounce, &'static str> {
     if max < quiet {
         return Err("MAX must not be shorter than MIN");
     }
-    Ok(Debounce {
-        quiet,
-        max_delay: max,
-    })
+    Ok(Debounce { quiet, max_delay: max })
 }
 
 #[cfg(test)]

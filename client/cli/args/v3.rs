@@ -152,19 +152,14 @@ mod tests {
             );
         }
         assert_eq!(flags("").auto_compaction(), Ok(AutoCompaction::Adaptive));
-        let error = flags("--auto-compaction-retention soon")
-            .auto_compaction()
-            .unwrap_err();
+        let error = flags("--auto-compaction-retention soon").auto_compaction().unwrap_err();
         assert!(error.contains("\"soon\": it must be a time"), "{error}");
     }
 
     #[test]
     fn accepts_limits_that_etcd_accepts() {
         assert_eq!(flags("").limits(1 << 30), V3Limits::for_memory(1 << 30));
-        assert_eq!(
-            flags("--quota-backend-bytes 0x100").limits(1 << 30).quota_bytes,
-            256
-        );
+        assert_eq!(flags("--quota-backend-bytes 0x100").limits(1 << 30).quota_bytes, 256);
         let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits(1 << 30);
         assert_eq!(
             (limits.quota_bytes, limits.request_bytes),

@@ -141,9 +141,7 @@ impl Guard {
     fn wait(&self, timer: Option<&OwnedFd>, timeout: Option<&Timespec>) {
         let all = [self.holder.as_ref(), timer].into_iter().flatten();
         let all = all.map(AsFd::as_fd).chain([self.sigchld.as_fd()]);
-        let mut all: Vec<PollFd<'_>> = all
-            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-            .collect();
+        let mut all: Vec<PollFd<'_>> = all.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
         // `poll` fails only with EINTR or ENOMEM; the caller's loop retries.
         let _ = poll(&mut all, timeout);
         // Just drain the signalfd; `reap` finds out which children have exited.

@@ -70,11 +70,8 @@ mod tests {
         child.kill().expect("terminate the process");
         child.wait().expect("terminate the process");
         for process in found {
-            nix::sys::signal::kill(
-                nix::unistd::Pid::from_raw(process),
-                nix::sys::signal::Signal::SIGKILL,
-            )
-            .expect("terminate the process");
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(process), nix::sys::signal::Signal::SIGKILL)
+                .expect("terminate the process");
         }
     }
 }

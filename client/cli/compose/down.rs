@@ -28,10 +28,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .await?;
     // A cluster omits an unreachable host's volumes from listings, but inspecting one returns an error that
     // names the host.
-    let declared = context
-        .project
-        .iter()
-        .flat_map(|project| project.volumes.values());
+    let declared = context.project.iter().flat_map(|project| project.volumes.values());
     for volume in declared.filter(|volume| args.volumes && args.services.is_empty() && !volume.external) {
         match context.client.inspect_volume(&volume.create.name).await {
             Err(error) if error.engine_status() != Some(404) => return Err(error.into()),

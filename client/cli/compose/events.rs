@@ -9,11 +9,7 @@ use crate::docker::containers::operations::event;
 use crate::exit::Outcome;
 use crate::terminal::print_line;
 
-pub(super) async fn events(
-    global: &GlobalFlags,
-    context: &ProjectContext,
-    args: &ComposeEventsArgs,
-) -> Outcome {
+pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args: &ComposeEventsArgs) -> Outcome {
     let filters = [
         ("type".to_owned(), "container".to_owned()),
         ("label".to_owned(), format!("{}={}", names::PROJECT, context.name)),

@@ -175,17 +175,11 @@ impl PlanExecutor {
             Call::Restart(container) => client.restart(&container, self.grace).await?,
             Call::Kill(container) => client.kill(&container, self.signal.as_deref()).await?,
             Call::Rename { from, to } => client.rename(&from, &to).await?,
-            Call::Remove { container, volumes } => {
-                ignore_not_found(client.remove(&container, true, volumes).await)?
-            }
+            Call::Remove { container, volumes } => ignore_not_found(client.remove(&container, true, volumes).await)?,
             Call::AwaitHealthy(container) => self.await_healthy(&container, true).await?,
             Call::AwaitRunning(container) => self.await_healthy(&container, false).await?,
             Call::AwaitCompleted(container) => {
-                let code = client
-                    .wait(&container, WaitCondition::NotRunning)
-                    .await?
-                    .code()
-                    .await?;
+                let code = client.wait(&container, WaitCondition::NotRunning).await?.code().await?;
                 if code != 0 {
                     return Err(failed(format!("exited with code {code}")));
                 }
@@ -199,8 +193,7 @@ impl PlanExecutor {
 
     /// Copies a file into a container, relative to its root directory.
     pub(super) async fn upload(&self, container: &str, file: &Upload) -> Result<(), Failure> {
-        let number =
-            |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is not a valid user or group id")));
+        let number = |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is not a valid user or group id")));
         let mut archive = Vec::new();
         let name = file.path.trim_start_matches('/');
         let owner = (number(file.uid)?, number(file.gid)?);
@@ -230,11 +223,7 @@ impl PlanExecutor {
                 None => return Ok(()),
                 Some(health) if health.status == "healthy" => return Ok(()),
                 Some(health) if health.status == "unhealthy" => {
-                    let last = health
-                        .log
-                        .last()
-                        .map(|entry| entry.output.trim())
-                        .unwrap_or_default();
+                    let last = health.log.last().map(|entry| entry.output.trim()).unwrap_or_default();
                     return Err(failed(format!("it is unhealthy: {last}")));
                 }
                 Some(_) => tokio::time::sleep(HEALTH_POLL_INTERVAL).await,

@@ -24,9 +24,7 @@ impl LoadEnvironment for LocalEnvironment {
         let mut bytes = Vec::new();
         source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
         if bytes.len() > MAX_FILE_BYTES {
-            return Err(io::Error::other(format!(
-                "it is longer than {MAX_FILE_BYTES} bytes"
-            )));
+            return Err(io::Error::other(format!("it is longer than {MAX_FILE_BYTES} bytes")));
         }
         String::from_utf8(unmarked(bytes)).map_err(|_| io::Error::other("it is not valid UTF-8"))
     }

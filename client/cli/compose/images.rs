@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_compose::{
-    Build, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
-};
+use berth_compose::{Build, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service};
 use berth_sdk::{EngineClient, PullOptions};
 use berth_wire::docker::ProgressMessage;
 use time::OffsetDateTime;
@@ -13,9 +11,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::args::{
-    BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, CreationArgs, GlobalFlags, PushArgs,
-};
+use crate::args::{BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, CreationArgs, GlobalFlags, PushArgs};
 use crate::docker::build::{InlineInputs, build_image};
 use crate::docker::containers::now;
 use crate::docker::registry::{credentials_for, parse_reference};
@@ -43,8 +39,7 @@ pub(super) async fn build(client: &EngineClient, project: &Project, args: &Compo
 fn build_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Service>) -> Vec<&'a Service> {
     let sources = |service: &Service| -> Vec<&'a Service> {
         let contexts = service.build.iter().flat_map(|build| build.contexts.values());
-        let others =
-            contexts.filter_map(|text| project.services.get(text.strip_prefix(SERVICE_CONTEXT_PREFIX)?));
+        let others = contexts.filter_map(|text| project.services.get(text.strip_prefix(SERVICE_CONTEXT_PREFIX)?));
         others.collect()
     };
     let mut remaining: Vec<&Service> = services.collect();
@@ -126,10 +121,7 @@ fn build_args(service: &Service, build: &Build) -> BuildArgs {
     });
     BuildArgs {
         context: build.context.clone().into(),
-        tag: std::iter::once(&service.image)
-            .chain(&build.tags)
-            .cloned()
-            .collect(),
+        tag: std::iter::once(&service.image).chain(&build.tags).cloned().collect(),
         file: build
             .dockerfile
             .as_ref()
@@ -159,12 +151,7 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
     let services = services.filter(|service| service.build.is_none());
     match pull_all(client, services.collect(), args.quiet).await {
         Err(failure) if args.ignore_pull_failures => {
-            report(
-                &failure
-                    .error
-                    .map(|error| format!("{error:#}"))
-                    .unwrap_or_default(),
-            );
+            report(&failure.error.map(|error| format!("{error:#}")).unwrap_or_default());
             Ok(0)
         }
         pulled => pulled.map(|()| 0),
@@ -313,10 +300,7 @@ async fn pull_one(
         ..PullOptions::default()
     };
     let failed = |error: anyhow::Error| Failure::new(FAILED, error.context(format!("image {image}")));
-    let mut messages = client
-        .pull(&options)
-        .await
-        .map_err(|error| failed(error.into()))?;
+    let mut messages = client.pull(&options).await.map_err(|error| failed(error.into()))?;
     while let Some(mut message) = messages.next::<ProgressMessage>().await? {
         if let Some(error) = message.error {
             return Err(failed(anyhow::Error::msg(error)));

@@ -9,9 +9,7 @@ use berth_wire::docker::ContainerSummary;
 use super::ProjectContext;
 use super::operations::name_of;
 use super::sessions::running_container;
-use crate::args::{
-    ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs,
-};
+use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs};
 use crate::docker::containers::{now, width};
 use crate::docker::output::{self, Width};
 use crate::exit::{Failure, Outcome};
@@ -42,11 +40,7 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
         lines.extend(project.networks.keys().cloned());
     }
     if args.images {
-        let images: BTreeSet<String> = project
-            .services
-            .values()
-            .map(|service| service.image.clone())
-            .collect();
+        let images: BTreeSet<String> = project.services.values().map(|service| service.image.clone()).collect();
         lines.extend(images);
     }
     let names_only = args.services || args.volumes || args.networks || args.images;
@@ -56,8 +50,7 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
     if names_only {
         let text: String = lines.into_iter().map(|line| line + "\n").collect();
         print(&text)?;
-    } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json)
-    {
+    } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
         print_line(&serde_json::to_string_pretty(&project.document())?)?;
     } else {
         print(&project.yaml())?;
@@ -70,8 +63,7 @@ fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
     let mut states = args.status.clone();
     if let Some(filter) = &args.filter {
         let state = filter.strip_prefix("status=");
-        let state =
-            state.ok_or_else(|| Failure::usage(format!("--filter {filter:?}: it must be status=STATE")))?;
+        let state = state.ok_or_else(|| Failure::usage(format!("--filter {filter:?}: it must be status=STATE")))?;
         states.push(state.to_owned());
     }
     Ok(states)
@@ -84,8 +76,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
     let states = states(args)?;
     let is_selected = |container: &&ContainerSummary| {
         let running = ["running", "paused", "restarting"].contains(&container.state.as_str());
-        let named =
-            args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
+        let named = args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
         let shown = if states.is_empty() {
             args.all || running || is_unknown(container)
         } else {
@@ -151,10 +142,7 @@ fn health_and_code(status: &str) -> (&str, i64) {
     let inside = inside.map_or("", |(inside, _)| inside);
     let health = inside.strip_prefix("health: ").unwrap_or(inside);
     let is_health = ["healthy", "unhealthy", "starting"].contains(&health);
-    (
-        if is_health { health } else { "" },
-        inside.parse().unwrap_or_default(),
-    )
+    (if is_health { health } else { "" }, inside.parse().unwrap_or_default())
 }
 
 /// A container in docker-compose's JSON format.
@@ -177,16 +165,11 @@ fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
 }
 
 /// `berth compose images`.
-pub(super) async fn images(
-    global: &GlobalFlags,
-    context: &ProjectContext,
-    args: &ComposeImagesArgs,
-) -> Outcome {
+pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args: &ComposeImagesArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
-    let is_selected = |row: &&ContainerSummary| {
-        args.services.is_empty() || args.services.iter().any(|name| name == service_of(row))
-    };
+    let is_selected =
+        |row: &&ContainerSummary| args.services.is_empty() || args.services.iter().any(|name| name == service_of(row));
     let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
     rows.sort_by_key(|row| name_of(row).to_owned());
     if args.quiet {

@@ -181,12 +181,7 @@ impl LogSource {
     }
 
     /// Follows the container's log across restarts, until it stops.
-    async fn follow(
-        self,
-        timestamps: bool,
-        since: i64,
-        lines: mpsc::Sender<LogEvent>,
-    ) -> Result<(), Failure> {
+    async fn follow(self, timestamps: bool, since: i64, lines: mpsc::Sender<LogEvent>) -> Result<(), Failure> {
         let mut since = since.to_string();
         loop {
             let options = LogsOptions {
@@ -207,17 +202,11 @@ impl LogSource {
                     code: state.exit_code,
                 };
                 let name = self.prefix.trim_end_matches(['|', ' ']).to_owned();
-                let name = if name.is_empty() {
-                    self.service.clone()
-                } else {
-                    name
-                };
+                let name = if name.is_empty() { self.service.clone() } else { name };
                 drop(lines.send(LogEvent::Exited(exited, name)).await);
                 return Ok(());
             }
-            let moment = parse_time_flag("--since", Some(&state.finished_at))
-                .ok()
-                .flatten();
+            let moment = parse_time_flag("--since", Some(&state.finished_at)).ok().flatten();
             since = moment.unwrap_or_else(|| crate::docker::containers::now().to_string());
             if state.restarting {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;

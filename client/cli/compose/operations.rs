@@ -83,9 +83,7 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
     }
     let Some(first) = waiting.join_next().await else {
         let services = args.services.join(", ");
-        return Err(Failure::usage(format!(
-            "{services}: there is no container to wait for"
-        )));
+        return Err(Failure::usage(format!("{services}: there is no container to wait for")));
     };
     let (name, code) = first??;
     note(&format!("container {name:?} exited with status code {code}"));
@@ -117,14 +115,10 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
             let one_off = one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"));
             (args.all || !one_off) && args.index.is_none_or(|index| number_of(container) == index)
         };
-        let own = containers(&resources, &[service.to_owned()])
-            .into_iter()
-            .filter(is_own);
+        let own = containers(&resources, &[service.to_owned()]).into_iter().filter(is_own);
         let ids: Vec<String> = own.map(|container| format!("{}:{path}", container.id)).collect();
         if ids.is_empty() {
-            return Err(Failure::usage(format!(
-                "service {service:?} has no such container"
-            )));
+            return Err(Failure::usage(format!("service {service:?} has no such container")));
         }
         Ok(Some(ids))
     };

@@ -52,24 +52,12 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
         no_start: true,
         ..options(&args.services, &args.making)?
     };
-    converge(
-        &PlanExecutor::new(client),
-        client,
-        project,
-        &options,
-        &args.making,
-    )
-    .await?;
+    converge(&PlanExecutor::new(client), client, project, &options, &args.making).await?;
     Ok(0)
 }
 
 /// `berth compose scale`.
-pub(super) async fn scale(
-    client: &EngineClient,
-    project: &Project,
-    named: Vec<String>,
-    args: &ScaleArgs,
-) -> Outcome {
+pub(super) async fn scale(client: &EngineClient, project: &Project, named: Vec<String>, args: &ScaleArgs) -> Outcome {
     let options = UpOptions {
         services: named,
         no_deps: args.no_deps,
@@ -123,10 +111,7 @@ pub(super) async fn converge(
 ) -> Result<(), Failure> {
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let mut resources: ExistingResources = fetch_resources(client, &project.name, Some(project)).await?;
-    let services: Vec<&Service> = selected
-        .iter()
-        .filter_map(|name| project.services.get(name))
-        .collect();
+    let services: Vec<&Service> = selected.iter().filter_map(|name| project.services.get(name)).collect();
     if images::prepare(client, project, &services, &resources.images, args).await? {
         resources.images = image_ids(client, Some(project)).await?;
     }

@@ -58,16 +58,17 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
 
 /// Pairs each service with its listen address.
 fn listen_addresses(args: &AmbassadorArgs) -> anyhow::Result<Vec<(&ServiceArg, &str)>> {
-    let all = args.services.iter().map(|service| {
-        match (&service.listen, &args.listen) {
+    let all = args
+        .services
+        .iter()
+        .map(|service| match (&service.listen, &args.listen) {
             (Some(listen), None) => Ok((service, listen.as_str())),
             (None, Some(listen)) if args.services.len() == 1 => Ok((service, listen.as_str())),
             (None, None) => bail!("{}: no listen address; use --listen HOST:PORT", service.name),
             (Some(_), Some(_)) | (None, Some(_)) => {
                 bail!("--listen: it is for one service without an address of its own, NAME=HOST:PORT for several")
             }
-        }
-    });
+        });
     all.collect()
 }
 

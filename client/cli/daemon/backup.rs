@@ -52,10 +52,7 @@ pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) 
 }
 
 /// Writes the backup stream to the file, verifying it as it arrives.
-async fn download(
-    mut stream: BackupStream,
-    temp_file: &TemporaryFile,
-) -> anyhow::Result<(BackupHeader, u64)> {
+async fn download(mut stream: BackupStream, temp_file: &TemporaryFile) -> anyhow::Result<(BackupHeader, u64)> {
     let mut check = BackupVerifier::default();
     let (mut bytes, mut synced) = (0, 0);
     while let Some(chunk) = stream.next().await? {
@@ -118,9 +115,7 @@ impl TemporaryFile {
     fn persist(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::hard_link(&self.path, destination)?;
-        let parent = destination
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty());
+        let parent = destination.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
     }
 }
@@ -195,9 +190,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
 /// Says what a restore has left out or could not check.
 fn warn_about_gaps(restored: &berth_node::RestoredMember, options: &RestoreOptions, is_host_data_dir: bool) {
     if restored.header.encrypted && options.ca_keys.is_none() {
-        note(
-            "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
-        );
+        note("the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster");
     } else if restored.header.encrypted && !is_host_data_dir {
         note(
             "the records of hosts and containers count only in DATA/store, with that host's own DATA/cluster beside it",

@@ -82,9 +82,7 @@ pub(crate) fn plain_and_secure(
 }
 
 fn client_limits(flags: &StoreFlags) -> ClientLimits {
-    let memory = flags
-        .memory_budget
-        .unwrap_or_else(|| ClientLimits::default().memory);
+    let memory = flags.memory_budget.unwrap_or_else(|| ClientLimits::default().memory);
     ClientLimits {
         memory,
         connections: flags.max_connections,
@@ -103,11 +101,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
         bail!("{flag}: an address is needed");
     }
     let mut peer_listen = Vec::new();
-    for text in flags
-        .listen_peer
-        .split(',')
-        .filter(|text| !text.trim().is_empty())
-    {
+    for text in flags.listen_peer.split(',').filter(|text| !text.trim().is_empty()) {
         peer_listen.extend(addresses(&names.flag("listen-peer"), text)?);
     }
     validate_raft_timing(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
@@ -140,10 +134,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
         advertise_peer_urls: flags.initial_advertise_peer_urls.clone(),
         initial_cluster,
         discovery: flags.discovery.clone().filter(|url| !url.is_empty()),
-        discovery_proxy: flags
-            .discovery_proxy
-            .clone()
-            .filter(|address| !address.is_empty()),
+        discovery_proxy: flags.discovery_proxy.clone().filter(|address| !address.is_empty()),
         discovery_srv: srv(flags),
         force_new_cluster: flags.force_new_cluster,
         snapshot_count: flags.snapshot_count,
@@ -185,10 +176,7 @@ pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
 /// Splits a comma-separated list of CORS origins.
 fn cors(text: &str) -> Vec<String> {
     let origins = text.split(',').map(str::trim);
-    origins
-        .filter(|origin| !origin.is_empty())
-        .map(str::to_owned)
-        .collect()
+    origins.filter(|origin| !origin.is_empty()).map(str::to_owned).collect()
 }
 
 /// Rejects malformed origins, which could never match a browser's `Origin` header.
@@ -215,9 +203,7 @@ pub(crate) fn has_ipv6() -> bool {
 /// Resolves `HOST:PORT`, or a URL as in etcd's flags.
 pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
     let text = text.trim();
-    let rest = text
-        .strip_prefix("http://")
-        .or_else(|| text.strip_prefix("https://"));
+    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let plain = rest.unwrap_or(text).trim_end_matches('/');
     // A bare port means all addresses, using one dual-stack socket if IPv6 is available.
     let wildcard = if has_ipv6() { "[::]" } else { "0.0.0.0" };
@@ -242,11 +228,7 @@ fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAdd
     let mut resolved = Vec::new();
     for text in texts.filter(|text| !text.trim().is_empty()) {
         let secure = is_secure(text, false);
-        resolved.extend(
-            addresses(flag, text)?
-                .into_iter()
-                .map(|address| (address, secure)),
-        );
+        resolved.extend(addresses(flag, text)?.into_iter().map(|address| (address, secure)));
     }
     Ok(resolved)
 }
@@ -309,20 +291,12 @@ fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
         .split_once(':')
         .map_or((text.as_str(), None), |(user, group)| (user, Some(group)));
     let by_name = User::from_name(user).ok().flatten();
-    let user = user
-        .parse()
-        .ok()
-        .or(by_name.as_ref().map(|user| user.uid.as_raw()));
+    let user = user.parse().ok().or(by_name.as_ref().map(|user| user.uid.as_raw()));
     let user: u32 = user.ok_or_else(|| failed("there is no such user"))?;
     let group = match group {
         None => by_name.map_or(user, |user| user.gid.as_raw()),
         Some(group) => {
-            let by_name = || {
-                Group::from_name(group)
-                    .ok()
-                    .flatten()
-                    .map(|group| group.gid.as_raw())
-            };
+            let by_name = || Group::from_name(group).ok().flatten().map(|group| group.gid.as_raw());
             let group = group.parse().ok().or_else(by_name);
             group.ok_or_else(|| failed("there is no such group"))?
         }
@@ -393,9 +367,6 @@ mod tests {
         assert_eq!(check("http://127.0.0.1:4001/"), "[127.0.0.1:4001]");
         assert_eq!(check("[::1]:1"), "[[::1]:1]");
         assert!(check(":2379").ends_with(":2379]"), "{}", check(":2379"));
-        assert_eq!(
-            check("nonsense"),
-            r#"--listen-client "nonsense": it must be HOST:PORT"#
-        );
+        assert_eq!(check("nonsense"), r#"--listen-client "nonsense": it must be HOST:PORT"#);
     }
 }

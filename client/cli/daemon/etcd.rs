@@ -28,11 +28,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let started = match words::parse(
-        argv.get(1..).unwrap_or_default(),
-        &environment,
-        &config_yaml::load,
-    ) {
+    let started = match words::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
         Ok(EtcdAction::Version) => return print_info(&version()),
         Ok(EtcdAction::Help) => return print_info(&help()),
         Ok(EtcdAction::Serve(parsed)) => match gateway_config(&parsed) {
@@ -53,9 +49,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
-    let Settings {
-        mut node, fallback, ..
-    } = settings;
+    let Settings { mut node, fallback, .. } = settings;
     use_dual_stack(&mut node);
     match serve::member(node) {
         Ok(()) => 0,
@@ -85,10 +79,7 @@ fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Leve
     if !proxy::is_gateway_mode(parsed, &data_dir) {
         return Ok(None);
     }
-    Ok(Some((
-        proxy::from_etcd_flags(parsed, &data_dir)?,
-        log_level(parsed)?,
-    )))
+    Ok(Some((proxy::from_etcd_flags(parsed, &data_dir)?, log_level(parsed)?)))
 }
 
 fn run_gateway(parsed: &ParsedFlags, (settings, level): (ProxyConfig, log::Level)) -> u8 {
@@ -160,13 +151,8 @@ struct Settings {
 
 /// The gateway configuration to use if discovery finds the cluster full. Flags that are invalid for a gateway
 /// are an error only if `--discovery-fallback` was given explicitly.
-fn fallback(
-    parsed: &ParsedFlags,
-    flags: &StoreFlags,
-    data_dir: &Path,
-) -> Result<Option<ProxyConfig>, FlagError> {
-    if !is_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy"
-    {
+fn fallback(parsed: &ParsedFlags, flags: &StoreFlags, data_dir: &Path) -> Result<Option<ProxyConfig>, FlagError> {
+    if !is_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
         return Ok(None);
     }
     match proxy::from_etcd_flags(parsed, data_dir) {
@@ -239,9 +225,7 @@ fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
         "info" | "" => Ok(log::Level::Info),
         "warn" => Ok(log::Level::Warn),
         "error" | "dpanic" | "panic" | "fatal" => Ok(log::Level::Error),
-        other => Err(config_error(format!(
-            "--log-level {other:?}: there is no such level"
-        ))),
+        other => Err(config_error(format!("--log-level {other:?}: there is no such level"))),
     }
 }
 
@@ -259,16 +243,9 @@ fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
 }
 
 /// The initial cluster membership; `None` for a single member.
-fn cluster(
-    parsed: &ParsedFlags,
-    flags: &StoreFlags,
-    peers: &Urls,
-) -> Result<Option<InitialCluster>, FlagError> {
+fn cluster(parsed: &ParsedFlags, flags: &StoreFlags, peers: &Urls) -> Result<Option<InitialCluster>, FlagError> {
     let (name, existing) = (&flags.name, flags.initial_cluster_state == "existing");
-    let Some(text) = parsed
-        .get("initial-cluster")
-        .filter(|cluster| !cluster.is_empty())
-    else {
+    let Some(text) = parsed.get("initial-cluster").filter(|cluster| !cluster.is_empty()) else {
         if existing && !is_set(parsed, "discovery-srv") {
             let text = "--initial-cluster-state existing: --initial-cluster is needed with it";
             return Err(config_error(text));
@@ -283,11 +260,9 @@ fn cluster(
     }
     let own = members.iter().find(|member| member.name == *name);
     let own: &[String] = own.map_or(&[], |member| &member.peer_urls);
-    let is_explicit =
-        parsed.get("initial-advertise-peer-urls").is_some() || parsed.get("peer-addr").is_some();
+    let is_explicit = parsed.get("initial-advertise-peer-urls").is_some() || parsed.get("peer-addr").is_some();
     // In a multi-member cluster, the peer URLs default to this member's entry in `--initial-cluster`.
-    let urls_match =
-        peers.advertises(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
+    let urls_match = peers.advertises(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
     if !urls_match {
         return Err(config_error(format!(
             "--initial-cluster must include {name}={} given --initial-advertise-peer-urls={}",

@@ -22,9 +22,7 @@ pub(crate) fn exhaustion_hint() -> Option<String> {
     let written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     let here = [PathBuf::from(".")];
     let directories = if written.is_empty() { &here[..] } else { &written };
-    directories
-        .iter()
-        .find_map(|directory| exhaustion_hint_for(directory))
+    directories.iter().find_map(|directory| exhaustion_hint_for(directory))
 }
 
 fn exhaustion_hint_for(directory: &Path) -> Option<String> {
@@ -37,9 +35,6 @@ fn exhaustion_hint_for(directory: &Path) -> Option<String> {
     }
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let own = device(existing);
-    let disk = existing
-        .ancestors()
-        .take_while(|path| device(path) == own)
-        .last()?;
+    let disk = existing.ancestors().take_while(|path| device(path) == own).last()?;
     Some(format!("no free inodes on {}, see df -i", disk.display()))
 }

@@ -66,9 +66,7 @@ impl Services for StoreLinks {
             self.follow();
             let mut changes = self.services.changes();
             let listed = async {
-                while self.services.inspect(|services| services.is_none()) && changes.changed().await.is_ok()
-                {
-                }
+                while self.services.inspect(|services| services.is_none()) && changes.changed().await.is_ok() {}
             };
             if timeout(INITIAL_LIST_TIMEOUT, listed).await.is_err() {
                 tracing::warn!("the store is not responding: links reach only containers on this host");

@@ -96,8 +96,6 @@ pub(crate) fn level_setter() -> SetLogLevel {
             LogLevel::Debug => "debug",
             LogLevel::Trace => "trace",
         };
-        RELOAD_FILTER
-            .get()
-            .is_some_and(|replace| replace(EnvFilter::new(name)))
+        RELOAD_FILTER.get().is_some_and(|replace| replace(EnvFilter::new(name)))
     })
 }

@@ -16,8 +16,8 @@ use rustix::mount::{
 
 /// Remounts the current engine socket and cluster socket in running containers.
 pub(crate) async fn remount(socket: PathBuf) {
-    let sockets = [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)]
-        .map(|path| path.canonicalize().ok());
+    let sockets =
+        [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)].map(|path| path.canonicalize().ok());
     let is_socket = |mount: &&MountPoint| {
         let source = Path::new(&mount.source).canonicalize();
         mount.kind == "bind" && source.is_ok_and(|source| sockets.contains(&Some(source)))

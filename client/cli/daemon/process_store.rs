@@ -13,8 +13,8 @@ use berth_cluster::{
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
-    HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, MISDIRECTED, Node, NodeConfig,
-    TlsProtocol, TlsSettings,
+    HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, MISDIRECTED, Node, NodeConfig, TlsProtocol,
+    TlsSettings,
 };
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -144,9 +144,7 @@ impl ProcessStore {
     }
 
     fn check_role_can_change(&self) -> anyhow::Result<()> {
-        if self.flags.initial_cluster.is_some()
-            || self.flags.discovery.is_some()
-            || self.flags.discovery_srv.is_some()
+        if self.flags.initial_cluster.is_some() || self.flags.discovery.is_some() || self.flags.discovery_srv.is_some()
         {
             bail!(
                 "the store of this host belongs to a cluster that its flags name (--initial-cluster, --discovery): hosts join with \
@@ -163,8 +161,7 @@ impl ProcessStore {
             node.shutdown().await;
         }
         self.is_data_missing.store(false, Ordering::Relaxed);
-        let is_new_member =
-            matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
+        let is_new_member = matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
         if is_new_member {
             self.directories.save()?;
         } else if matches!(role, StoreRole::Restored | StoreRole::Removed) {
@@ -189,11 +186,7 @@ impl ProcessStore {
             node.shutdown().await;
         }
         let mut config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?;
-        for address in config
-            .client_listen
-            .iter_mut()
-            .chain(&mut config.tls.client_listen)
-        {
+        for address in config.client_listen.iter_mut().chain(&mut config.tls.client_listen) {
             address.set_port(0);
         }
         let started = timeout(START_TIMEOUT, Node::start(config)).await;
@@ -203,11 +196,7 @@ impl ProcessStore {
 }
 
 /// Configures a cluster member that authenticates to other hosts with mutual TLS.
-fn configure_member(
-    config: &mut NodeConfig,
-    settings: MemberSettings,
-    store: &ProcessStore,
-) -> anyhow::Result<()> {
+fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &ProcessStore) -> anyhow::Result<()> {
     let MemberSettings {
         name,
         port,
@@ -295,11 +284,9 @@ impl StoreControl for ProcessStore {
     fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
         let config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
         let list = HostWhitelist::new(&config.host_whitelist);
-        Ok(list.is_enabled().then(|| {
-            HostFilter(Arc::new(move |host| {
-                list.allows(host).then_some(()).ok_or(MISDIRECTED)
-            }))
-        }))
+        Ok(list
+            .is_enabled()
+            .then(|| HostFilter(Arc::new(move |host| list.allows(host).then_some(()).ok_or(MISDIRECTED)))))
     }
 
     fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool) {
@@ -335,10 +322,7 @@ impl StoreControl for ProcessStore {
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
-        self.addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()> {

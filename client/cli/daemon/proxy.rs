@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use berth_node::{
-    ClientTlsSettings, InitialCluster, InitialMember, NamedFile, NodeConfig, ProxyConfig, ProxyTls,
-    SrvDiscovery, TlsSettings,
+    ClientTlsSettings, InitialCluster, InitialMember, NamedFile, NodeConfig, ProxyConfig, ProxyTls, SrvDiscovery,
+    TlsSettings,
 };
 
 use crate::args::etcd::{FlagError, ParsedFlags, config_error};
@@ -30,10 +30,7 @@ pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result
         let own = [&settings.listen[..], &settings.listen_tls[..]].concat();
         endpoints(&global.endpoints, &own)?
     };
-    Ok(ProxyConfig {
-        endpoints,
-        ..settings
-    })
+    Ok(ProxyConfig { endpoints, ..settings })
 }
 
 /// Builds the gateway configuration, except for the endpoints and the state file.
@@ -82,9 +79,7 @@ fn count_member_sources(settings: &ProxyConfig) -> usize {
 /// The gateway that a store falls back to when discovery finds the cluster full. It presents its
 /// client-facing certificate to the members.
 pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
-    let defaults: ProxyArgs = ParsedFlags::default()
-        .flags()
-        .map_err(|error| anyhow!(error.message))?;
+    let defaults: ProxyArgs = ParsedFlags::default().flags().map_err(|error| anyhow!(error.message))?;
     let tls = &node.tls;
     let settings = base_config(
         &defaults,
@@ -94,10 +89,7 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
     Ok(ProxyConfig {
         listen: node.client_listen.clone(),
         listen_tls: tls.client_listen.clone(),
-        discovery: node
-            .discovery
-            .clone()
-            .map(|url| (url, node.discovery_proxy.clone())),
+        discovery: node.discovery.clone().map(|url| (url, node.discovery_proxy.clone())),
         state_file: Some(state_file(&node.data_dir)),
         ..settings
     })
@@ -107,10 +99,7 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
 /// or else the peer certificate. An http-only gateway uses its certificate only upstream.
 fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
     let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
-        (
-            peers,
-            ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"],
-        )
+        (peers, ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"])
     } else {
         (clients, ["--trusted-ca-file", "--cert-file", "--key-file"])
     };
@@ -220,9 +209,7 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
         .client_and_peer()
         .map_err(|error| config_error(error.to_string()))?;
     if clients.auto || peers.auto {
-        return Err(config_error(
-            "--proxy: not together with --auto-tls or --peer-auto-tls",
-        ));
+        return Err(config_error("--proxy: not together with --auto-tls or --peer-auto-tls"));
     }
     let clients = clients
         .settings(ListenerKind::Clients, Path::new(""))
@@ -236,8 +223,8 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
         read_only: parsed.get("proxy") == Some("readonly"),
         ..parsed.flags()?
     };
-    let settings = base_config(&args, gateway_tls(&clients, &peers, is_secure), FlagStyle::Etcd)
-        .map_err(to_flag_error)?;
+    let settings =
+        base_config(&args, gateway_tls(&clients, &peers, is_secure), FlagStyle::Etcd).map_err(to_flag_error)?;
     let state_file = state_file(data_dir);
     match count_member_sources(&settings) {
         0 if !state_file.exists() => Err(config_error(

@@ -50,17 +50,7 @@ pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<(
     };
     let data_dir = args.data_dir.join("engine");
     let store = Some((host.client.clone(), Some(&host)));
-    let engine = match start_engine(
-        &mut shutdown,
-        api,
-        flags,
-        &data_dir,
-        store,
-        &dns,
-        Some(host.gate()),
-    )
-    .await
-    {
+    let engine = match start_engine(&mut shutdown, api, flags, &data_dir, store, &dns, Some(host.gate())).await {
         Ok(engine) => engine,
         Err(error) => {
             shutdown.defer_during(host.stop()).await;
@@ -128,12 +118,7 @@ pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Re
     require_root()?;
     // An explicit `--endpoints` is accepted in place of `--store`.
     let named = Some(global.endpoints.as_str()).filter(|_| global.endpoints_typed);
-    let store = args
-        .store
-        .as_deref()
-        .or(named)
-        .map(EtcdClient::from_list)
-        .transpose();
+    let store = args.store.as_deref().or(named).map(EtcdClient::from_list).transpose();
     let store_tls = tls::for_engine(&args.store_tls)?;
     let user = args.engine.store_username.as_deref();
     let store = store
@@ -150,16 +135,7 @@ pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Re
     let api = config::api(global, &args.engine)?;
     let store = store.map(|store| (store, None));
     let gate = super::cleanup::gate(&args);
-    let engine = start_engine(
-        &mut shutdown,
-        api,
-        &args.engine,
-        &args.data_dir,
-        store,
-        &dns,
-        gate,
-    )
-    .await?;
+    let engine = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns, gate).await?;
     systemd::notify_ready();
     let run_result = engine.wait_for_shutdown(&mut shutdown).await;
     let stopping = async { engine.stop(stops_containers(&args.engine).await?).await };
@@ -176,9 +152,7 @@ pub(crate) fn member(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut shutdown = Shutdown::new(false)?;
-        let node = start_node(&mut shutdown, config)
-            .await
-            .map_err(with_etcd_flag_names)?;
+        let node = start_node(&mut shutdown, config).await.map_err(with_etcd_flag_names)?;
         systemd::notify_ready();
         shutdown.requested().await;
         shutdown.defer_during(node.shutdown()).await;

@@ -113,10 +113,7 @@ mod tests {
         assert!(!directories.has_saved());
         directories.save()?;
         directories.restore()?;
-        assert!(
-            directory.path().join("store/own").exists()
-                && directory.path().join("store.left-1/obsolete").exists()
-        );
+        assert!(directory.path().join("store/own").exists() && directory.path().join("store.left-1/obsolete").exists());
         Ok(())
     }
 

@@ -176,10 +176,7 @@ pub(crate) fn generate_self_signed(config: &NodeConfig) -> anyhow::Result<()> {
         ),
     ];
     for (settings, hosts, flag) in sets {
-        if let (true, Some(dir)) = (
-            settings.self_signed,
-            settings.cert.as_deref().and_then(Path::parent),
-        ) {
+        if let (true, Some(dir)) = (settings.self_signed, settings.cert.as_deref().and_then(Path::parent)) {
             cert::ensure_self_signed(dir, &hosts).context(flag)?;
         }
     }

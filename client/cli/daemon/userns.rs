@@ -121,8 +121,9 @@ fn read_subid_range(path: &str, owners: &[&Owner]) -> anyhow::Result<IdRange> {
         }
     }
     match missing {
-        Some(error) => Err(error)
-            .with_context(|| format!("{path}: a line OWNER:FIRST:COUNT with at least 65536 ids is needed")),
+        Some(error) => {
+            Err(error).with_context(|| format!("{path}: a line OWNER:FIRST:COUNT with at least 65536 ids is needed"))
+        }
         None => bail!("{path}: no owner to look up"),
     }
 }
@@ -167,15 +168,10 @@ mod tests {
     fn error_names_the_user_without_a_range() {
         let error = id_map_for_owner("there-is-no-such-user").unwrap_err();
         assert!(
-            error
-                .to_string()
-                .contains("there is no user \"there-is-no-such-user\""),
+            error.to_string().contains("there is no user \"there-is-no-such-user\""),
             "{error}"
         );
         let error = format!("{:#}", id_map_for_owner("3999999999").unwrap_err());
-        assert!(
-            error.contains(SUBUID) && error.contains("\"3999999999\""),
-            "{error}"
-        );
+        assert!(error.contains(SUBUID) && error.contains("\"3999999999\""), "{error}");
     }
 }

@@ -110,8 +110,7 @@ impl DemoEnvironment {
             bridge: format!("bdemo{id}"),
             table: format!("berth-demo-{id}"),
             cgroup_parent: format!("berth-demo-{id}"),
-            subnet: free_subnet(&routes, id)
-                .context("every subnet that the demo could use is routed on this host")?,
+            subnet: free_subnet(&routes, id).context("every subnet that the demo could use is routed on this host")?,
             directory,
         };
         let executable = config::executable()?;
@@ -382,10 +381,7 @@ mod tests {
     #[test]
     fn parses_ready_lines() {
         let line = "2026-11-24T10:00:00Z  INFO store ready client=127.0.0.1:1,127.0.0.1:2 data=/x";
-        assert_eq!(
-            ready_field(line, "client=").as_deref(),
-            Some("127.0.0.1:1,127.0.0.1:2")
-        );
+        assert_eq!(ready_field(line, "client=").as_deref(), Some("127.0.0.1:1,127.0.0.1:2"));
         assert_eq!(ready_field("getting client=x", "client="), None);
     }
 }

@@ -141,10 +141,7 @@ mod tests {
 
     #[test]
     fn last_pid_of_each_name_wins() {
-        assert_eq!(
-            latest_pids("store 10\nengine 11\nengine 12\nclean\nx y\n"),
-            [12, 10]
-        );
+        assert_eq!(latest_pids("store 10\nengine 11\nengine 12\nclean\nx y\n"), [12, 10]);
         assert_eq!(latest_pids("engine 1\n"), Vec::<i32>::new());
     }
 }

@@ -3,9 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use berth_sdk::{
-    Call, Endpoint, EngineClient, EtcdClient, GetOptions, KeyAnswer, Method, StatusCode, Transport,
-};
+use berth_sdk::{Call, Endpoint, EngineClient, EtcdClient, GetOptions, KeyAnswer, Method, StatusCode, Transport};
 use berth_wire::docker::CreateRequest;
 use serde_json::json;
 use tokio::time::sleep;
@@ -127,11 +125,7 @@ async fn create(demo: &DemoEnvironment, engine: &EngineClient) -> anyhow::Result
     let request: CreateRequest = serde_json::from_value(document)?;
     let created = engine.create(Some(NAME), &request).await?;
     show::response(&serde_json::to_string(&created)?)?;
-    ensure!(
-        created.id.len() == 64,
-        "an id has 64 digits, not {:?}",
-        created.id
-    );
+    ensure!(created.id.len() == 64, "an id has 64 digits, not {:?}", created.id);
     show::success(&format!("a container from the built-in image {IMAGE}"))?;
     Ok(())
 }
@@ -182,17 +176,13 @@ async fn wait_until_registered(
     ])?;
     show::response(&response.document)?;
     let node = response.event.node.nodes.iter().find(|node| node.key == KEY);
-    let ttl = node
-        .and_then(|node| node.ttl)
-        .context("the key should have a TTL")?;
+    let ttl = node.and_then(|node| node.ttl).context("the key should have a TTL")?;
     let max_ttl = i64::try_from(demo.ttl())?;
     ensure!(
         (1..=max_ttl).contains(&ttl),
         "the TTL should be from 1 to {max_ttl}, not {ttl}"
     );
-    show::success(&format!(
-        "{KEY} is {expected}, for {ttl} s unless it is refreshed"
-    ))?;
+    show::success(&format!("{KEY} is {expected}, for {ttl} s unless it is refreshed"))?;
     Ok(expected)
 }
 
@@ -225,11 +215,7 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
 }
 
 /// Waits until the key is gone.
-async fn wait_until_deregistered(
-    demo: &DemoEnvironment,
-    store: &EtcdClient,
-    limit: Duration,
-) -> anyhow::Result<()> {
+async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, limit: Duration) -> anyhow::Result<()> {
     let started_at = Instant::now();
     loop {
         let result = store.get(KEY, GetOptions::default()).await;
@@ -290,9 +276,7 @@ async fn fetch(address: &str) -> anyhow::Result<String> {
     let transport = Transport::new(Endpoint::parse(address, None)?);
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
-        let response = transport
-            .send(Call::new(Method::GET, "/").within(HTTP_TIMEOUT))
-            .await;
+        let response = transport.send(Call::new(Method::GET, "/").within(HTTP_TIMEOUT)).await;
         match response {
             Ok(response) if response.status == StatusCode::OK => return Ok(response.text()),
             Ok(response) => bail!("http://{address}/ returned status {}", response.status),

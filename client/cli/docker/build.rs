@@ -10,9 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_engine::{Registries, RegistryOptions, encode_map_header};
-use berth_images::{
-    IgnoreRules, MAX_DOCKERFILE_BYTES, PackMode, decode_text, end_archive, pack_directory, pack_text,
-};
+use berth_images::{IgnoreRules, MAX_DOCKERFILE_BYTES, PackMode, decode_text, end_archive, pack_directory, pack_text};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::docker::ProgressMessage;
 use serde_json::json;
@@ -108,12 +106,8 @@ pub(crate) async fn build_image(
         ));
     }
     let (reader, writer) = io::pipe()?;
-    let packing = std::thread::spawn(move || {
-        files.write(
-            &contexts,
-            &mut BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer),
-        )
-    });
+    let packing =
+        std::thread::spawn(move || files.write(&contexts, &mut BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer)));
     let archive = Receiver::from_owned_fd(OwnedFd::from(reader))?;
     let built = client.build(archive, &options).await;
     let built = match built {
@@ -150,9 +144,7 @@ async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Fai
     while let Some(message) = lines.next::<ProgressMessage>().await? {
         if let Some(error) = message.error {
             let code = message.error_detail.and_then(|detail| detail.code);
-            let code = code
-                .and_then(|code| u8::try_from(code).ok())
-                .filter(|code| *code != 0);
+            let code = code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
             return Err(Failure::new(code.unwrap_or(FAILED), anyhow::Error::msg(error)));
         }
         let found = message.aux.as_ref().and_then(|aux| aux["ID"].as_str());
@@ -181,9 +173,7 @@ fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSou
         None => (None, default_name()),
         Some(file) if file.as_os_str() == "-" => {
             let mut text = Vec::new();
-            io::stdin()
-                .take(MAX_DOCKERFILE_BYTES as u64)
-                .read_to_end(&mut text)?;
+            io::stdin().take(MAX_DOCKERFILE_BYTES as u64).read_to_end(&mut text)?;
             (Some(decode_text(&text)), EXTERNAL_DOCKERFILE_NAME.to_owned())
         }
         Some(file) => {
@@ -202,11 +192,7 @@ fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSou
         anyhow::bail!("{}: there is no such file", root.join(&name).display());
     }
     let own = root.join(format!("{name}.dockerignore"));
-    let ignored = if own.exists() {
-        own
-    } else {
-        root.join(".dockerignore")
-    };
+    let ignored = if own.exists() { own } else { root.join(".dockerignore") };
     let files = ContextSource::Directory {
         excluded: excluded_paths(&root, &ignored, &name)?,
         path: root,
@@ -248,14 +234,11 @@ async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource,
 }
 
 /// Reads a build context that is either an archive or a bare Dockerfile.
-fn from_reader(
-    mut reader: Box<dyn Read + Send>,
-    args: &BuildArgs,
-) -> anyhow::Result<(ContextSource, String)> {
+fn from_reader(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
     let mut first = Vec::new();
     (&mut reader).take(SNIFF_BYTES).read_to_end(&mut first)?;
-    let is_archive = first.get(TAR_MAGIC_RANGE) == Some(b"ustar")
-        || COMPRESSION_MAGICS.iter().any(|magic| first.starts_with(magic));
+    let is_archive =
+        first.get(TAR_MAGIC_RANGE) == Some(b"ustar") || COMPRESSION_MAGICS.iter().any(|magic| first.starts_with(magic));
     let name = args.file.as_ref().map(|file| file.to_string_lossy().into_owned());
     let name = name.unwrap_or_else(|| "Dockerfile".to_owned());
     if is_archive {
@@ -279,8 +262,7 @@ fn collect_excluded(
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let path = format!("{relative}{}", entry.file_name().to_string_lossy());
-        let is_needed =
-            path == dockerfile || path == ".dockerignore" || dockerfile.starts_with(&format!("{path}/"));
+        let is_needed = path == dockerfile || path == ".dockerignore" || dockerfile.starts_with(&format!("{path}/"));
         let is_directory = entry.file_type()?.is_dir();
         if ignored.excludes(&path) && !is_needed && !(is_directory && ignored.has_negations()) {
             excluded.push(path.into_bytes());
@@ -301,14 +283,7 @@ impl ContextSource {
             } => {
                 let excluded: Vec<&[u8]> = excluded.iter().map(Vec::as_slice).collect();
                 let directory = File::open(path)?;
-                pack_directory(
-                    directory.into(),
-                    b"",
-                    PackMode::Everything,
-                    &excluded,
-                    None,
-                    writer,
-                )?;
+                pack_directory(directory.into(), b"", PackMode::Everything, &excluded, None, writer)?;
                 if let Some(text) = dockerfile {
                     pack_text(EXTERNAL_DOCKERFILE_NAME, &text, writer)?;
                 }
@@ -329,11 +304,7 @@ impl ContextSource {
     }
 }
 
-fn options(
-    args: &BuildArgs,
-    dockerfile: String,
-    inputs: BTreeMap<String, String>,
-) -> anyhow::Result<BuildOptions> {
+fn options(args: &BuildArgs, dockerfile: String, inputs: BTreeMap<String, String>) -> anyhow::Result<BuildOptions> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (text.clone(), std::env::var(text).ok()),
@@ -360,10 +331,7 @@ fn options(
 }
 
 /// Merges inline secrets with those from `--secret` flags, keyed by ID.
-fn secrets(
-    flags: &[String],
-    mut secrets: BTreeMap<String, String>,
-) -> anyhow::Result<BTreeMap<String, String>> {
+fn secrets(flags: &[String], mut secrets: BTreeMap<String, String>) -> anyhow::Result<BTreeMap<String, String>> {
     for flag in flags {
         let parts: BTreeMap<&str, &str> = flag.split(',').filter_map(|part| part.split_once('=')).collect();
         let part = |names: [&str; 2]| names.iter().find_map(|name| parts.get(name)).copied();

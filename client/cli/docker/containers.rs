@@ -108,8 +108,7 @@ pub(crate) async fn kill(global: &GlobalFlags, args: KillArgs) -> Outcome {
 pub(crate) async fn remove(global: &GlobalFlags, args: RmArgs) -> Outcome {
     if args.recursive || args.dir || args.with_value.is_some() || args.with_index.is_some() {
         return Err(Failure::usage(
-            "--recursive, --dir, --with-value and --with-index are for keys, which begin with a slash"
-                .to_owned(),
+            "--recursive, --dir, --with-value and --with-index are for keys, which begin with a slash".to_owned(),
         ));
     }
     let client = client(global)?;

@@ -57,8 +57,7 @@ impl DockerConfig {
     pub(crate) fn credentials(&self, registry: &str) -> anyhow::Result<Option<Credentials>> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.helper(&key) {
-            return query_helper(&helper, "get", &key)
-                .map(|stored| stored.map(|stored| from_stored(stored, &key)));
+            return query_helper(&helper, "get", &key).map(|stored| stored.map(|stored| from_stored(stored, &key)));
         }
         let all = self.document.get("auths").and_then(Value::as_object);
         let entry = all.into_iter().flatten().find(|(name, _)| login_key(name) == key);
@@ -202,10 +201,8 @@ pub(crate) fn all_credentials() -> BTreeMap<String, Credentials> {
 /// Converts a credential error to `None`, warning only once since the cause is usually the same for all registries.
 fn ok_or_warn<T>(read: anyhow::Result<T>) -> Option<T> {
     static WARNED: Once = Once::new();
-    read.inspect_err(|error| {
-        WARNED.call_once(|| report(&format!("warning: continuing without a login: {error:#}")))
-    })
-    .ok()
+    read.inspect_err(|error| WARNED.call_once(|| report(&format!("warning: continuing without a login: {error:#}"))))
+        .ok()
 }
 
 fn helper_program(name: &str) -> Option<String> {

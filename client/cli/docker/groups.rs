@@ -7,9 +7,9 @@ use berth_wire::docker::VolumeCreate;
 use serde_json::{Value, json};
 
 use crate::args::{
-    ContainerArgs, ContainerCommand, DockerCommand, GlobalFlags, ImageArgs, ImageCommand, InspectArgs,
-    ListArgs, NamesArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs,
-    SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    ContainerArgs, ContainerCommand, DockerCommand, GlobalFlags, ImageArgs, ImageCommand, InspectArgs, ListArgs,
+    NamesArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs, SystemCommand,
+    VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 use crate::docker::build;
 use crate::docker::containers;
@@ -141,9 +141,7 @@ async fn network(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
         }
         NetworkCommand::Create(args) => create_network(global, *args).await,
         NetworkCommand::Disconnect(args) => {
-            client
-                .disconnect(&args.network, &args.container, args.force)
-                .await?;
+            client.disconnect(&args.network, &args.container, args.force).await?;
             Ok(0)
         }
         NetworkCommand::Inspect(args) => {
@@ -313,10 +311,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
             let lines = rows
                 .into_iter()
                 .map(|row| vec![output::id(&row.id, width), row.name, row.driver, row.scope]);
-            print(&output::columns(
-                &["NETWORK ID", "NAME", "DRIVER", "SCOPE"],
-                lines,
-            ))?;
+            print(&output::columns(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines))?;
         }
     }
     Ok(0)
@@ -348,12 +343,7 @@ async fn disk_usage(global: &GlobalFlags) -> Outcome {
     let lines = [
         line("Images", usage.images.len(), used_images, usage.layers_size),
         line("Containers", usage.containers.len(), running.count(), written),
-        line(
-            "Local Volumes",
-            usage.volumes.len(),
-            used_volumes.count(),
-            volume_bytes,
-        ),
+        line("Local Volumes", usage.volumes.len(), used_volumes.count(), volume_bytes),
         line(
             "Build Cache",
             usage.build_cache.len(),

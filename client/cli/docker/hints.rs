@@ -27,9 +27,10 @@ pub(crate) fn with_hint(error: &Error) -> String {
 fn hint(error: &SdkError) -> Option<String> {
     if let SdkError::NoEndpoint(texts) = error {
         let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
-        return texts.iter().all(is_not_listening).then(|| {
-            "is the store running? `berth dev` starts it with an engine, `berth store` alone".to_owned()
-        });
+        return texts
+            .iter()
+            .all(is_not_listening)
+            .then(|| "is the store running? `berth dev` starts it with an engine, `berth store` alone".to_owned());
     }
     let SdkError::Connect { endpoint, source } = error else {
         return None;

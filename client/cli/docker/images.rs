@@ -19,10 +19,7 @@ use crate::terminal::{print, print_line, report};
 
 pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
     let mut filters = crate::docker::containers::filters(&args.filter)?;
-    filters.extend(
-        args.reference
-            .map(|reference| ("reference".to_owned(), reference)),
-    );
+    filters.extend(args.reference.map(|reference| ("reference".to_owned(), reference)));
     let rows = client(global)?.images(&filters).await?;
     let width = width(args.no_trunc);
     if let Some(format) = &args.template {
@@ -54,9 +51,7 @@ pub(crate) async fn import(global: &GlobalFlags, args: ImportArgs) -> Outcome {
         return print_image_id(global, &client.import_url(url, &options).await?);
     }
     let progress = ProgressBar::no_length();
-    let (archive, length): (Box<dyn AsyncRead + Send + Unpin>, Option<u64>) = if args.archive
-        == Path::new("-")
-    {
+    let (archive, length): (Box<dyn AsyncRead + Send + Unpin>, Option<u64>) = if args.archive == Path::new("-") {
         (Box::new(tokio::io::stdin()), None)
     } else {
         let file = tokio::fs::File::open(&args.archive).await;

@@ -1,8 +1,6 @@
 //! Text formatting of tables, ages, ports and sizes. No I/O.
 
-use berth_wire::docker::{
-    ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo,
-};
+use berth_wire::docker::{ContainerSummary, ImageHistoryItem, ImageSummary, PortSummary, SearchResult, SystemInfo};
 use comfy_table::{Table, presets};
 
 use crate::format::Row;
@@ -34,11 +32,7 @@ pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> S
         "NAMES",
     ]);
     for row in rows {
-        let names: Vec<&str> = row
-            .names
-            .iter()
-            .map(|name| name.trim_start_matches('/'))
-            .collect();
+        let names: Vec<&str> = row.names.iter().map(|name| name.trim_start_matches('/')).collect();
         table.add_row([
             id(&row.id, width),
             image_name(&row.image, width),
@@ -143,11 +137,7 @@ fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
         .iter()
         .filter_map(|name| name.split_once('@'))
         .collect();
-    let tags: Vec<(&str, &str)> = row
-        .repo_tags
-        .iter()
-        .filter_map(|name| name.rsplit_once(':'))
-        .collect();
+    let tags: Vec<(&str, &str)> = row.repo_tags.iter().filter_map(|name| name.rsplit_once(':')).collect();
     let digest_of = |repository: &str| {
         let known = digests.iter().find(|(other, _)| *other == repository);
         known.map_or(NONE, |(_, digest)| digest).to_owned()
@@ -229,13 +219,7 @@ pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> Str
         } else {
             "N/A".to_owned()
         };
-        table.add_row([
-            id(&step.id, width),
-            created,
-            by,
-            size(step.size),
-            step.comment.clone(),
-        ]);
+        table.add_row([id(&step.id, width), created, by, size(step.size), step.comment.clone()]);
     }
     render(&table)
 }

@@ -23,11 +23,7 @@ struct PruneSummary {
     bytes: u64,
 }
 
-async fn remove_unused(
-    global: &GlobalFlags,
-    args: &PruneArgs,
-    kind: PruneKind,
-) -> Result<PruneSummary, Failure> {
+async fn remove_unused(global: &GlobalFlags, args: &PruneArgs, kind: PruneKind) -> Result<PruneSummary, Failure> {
     let client = client(global)?;
     let mut prune_filters = filters(&args.filter)?;
     Ok(match kind {
@@ -87,10 +83,7 @@ impl PruneKind {
 /// The confirmation prompt shown before pruning.
 fn confirmation_prompt(kinds: &[(PruneKind, bool)], filters: &[String]) -> String {
     let line = |text: &str| format!("  - {text}\n");
-    let kinds: String = kinds
-        .iter()
-        .map(|(kind, all)| line(kind.description(*all)))
-        .collect();
+    let kinds: String = kinds.iter().map(|(kind, all)| line(kind.description(*all))).collect();
     let filters: String = filters.iter().map(|filter| line(filter)).collect();
     let only = if filters.is_empty() {
         ""

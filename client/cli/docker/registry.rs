@@ -10,8 +10,7 @@ use serde_json::json;
 use tokio::io::AsyncRead;
 
 use crate::args::{
-    GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs,
-    SearchArgs,
+    GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
 use crate::docker::containers::{client, filters, now, width};
 use crate::docker::docker_config;
@@ -94,14 +93,7 @@ pub(crate) async fn push(global: &GlobalFlags, args: PushArgs) -> Outcome {
         .push(&args.image, args.all_tags, credentials.as_deref())
         .await?;
     Progress::new(args.quiet).follow(messages).await?;
-    print_name(
-        global,
-        &if args.all_tags {
-            name.name()
-        } else {
-            name.to_string()
-        },
-    )
+    print_name(global, &if args.all_tags { name.name() } else { name.to_string() })
 }
 
 pub(crate) async fn save(global: &GlobalFlags, args: SaveArgs) -> Outcome {
@@ -196,9 +188,7 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
         serveraddress,
         ..Credentials::default()
     };
-    let response = client(global)?
-        .login(&serde_json::to_value(&credentials)?)
-        .await?;
+    let response = client(global)?.login(&serde_json::to_value(&credentials)?).await?;
     credentials.identitytoken = response.identity_token;
     let saved = DockerConfig::read()
         .and_then(|mut config| config.save_credentials(&credentials))

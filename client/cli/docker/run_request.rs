@@ -15,8 +15,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use berth_wire::docker::{
-    ContainerConfig, CreateRequest, DeviceMapping, Empty, EndpointIpam, EndpointSettings, HostConfig,
-    NetworkingConfig, PathSet, RestartPolicy, Ulimit, Words,
+    ContainerConfig, CreateRequest, DeviceMapping, Empty, EndpointIpam, EndpointSettings, HostConfig, NetworkingConfig,
+    PathSet, RestartPolicy, Ulimit, Words,
 };
 use berth_wire::size;
 
@@ -62,10 +62,7 @@ fn flag_error(flag: &'static str, text: &str, reason: impl ToString) -> FlagErro
 ///
 /// # Errors
 /// Fails on the first flag that is invalid or unsupported by this client.
-pub(crate) fn create_request(
-    args: &RunArgs,
-    local_env: &Environment<'_>,
-) -> Result<CreateRequest, FlagError> {
+pub(crate) fn create_request(args: &RunArgs, local_env: &Environment<'_>) -> Result<CreateRequest, FlagError> {
     let ports = ports::parse(&args.publish, &args.expose)?;
     let mut config = container_config(args, local_env)?;
     config.exposed_ports = ports.exposed;
@@ -292,12 +289,10 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
     let known = matches!(name, "no" | "on-failure" | "always" | "unless-stopped");
     let count: Option<i64> = count.parse().ok().filter(|count| *count >= 0);
     match count {
-        Some(maximum_retry_count) if known && (name == "on-failure" || !text.contains(':')) => {
-            Ok(RestartPolicy {
-                name: name.to_owned(),
-                maximum_retry_count,
-            })
-        }
+        Some(maximum_retry_count) if known && (name == "on-failure" || !text.contains(':')) => Ok(RestartPolicy {
+            name: name.to_owned(),
+            maximum_retry_count,
+        }),
         _ => Err(flag_error(
             "--restart",
             text,
@@ -310,8 +305,8 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
 fn security_options(args: &RunArgs, local_env: &Environment<'_>) -> Result<Vec<String>, FlagError> {
     let option = |text: &String| match text.split_once('=') {
         Some(("seccomp", name)) if name != "unconfined" && name != "builtin" => {
-            let profile = (local_env.file)(Path::new(name))
-                .map_err(|error| flag_error("--security-opt", text, error))?;
+            let profile =
+                (local_env.file)(Path::new(name)).map_err(|error| flag_error("--security-opt", text, error))?;
             let profile: serde_json::Value =
                 serde_json::from_str(&profile).map_err(|error| flag_error("--security-opt", text, error))?;
             Ok(format!("seccomp={profile}"))

@@ -150,10 +150,7 @@ fn template_row(stats: &ContainerStats) -> Row {
 /// CPU usage between two samples, as a percentage of one CPU with two decimals.
 fn cpu_percent(stats: &ContainerStats) -> String {
     let (now, before) = (&stats.cpu_stats, &stats.precpu_stats);
-    let own = now
-        .cpu_usage
-        .total_usage
-        .saturating_sub(before.cpu_usage.total_usage);
+    let own = now.cpu_usage.total_usage.saturating_sub(before.cpu_usage.total_usage);
     let host = now.system_cpu_usage.saturating_sub(before.system_cpu_usage);
     let share = u128::from(own) * 10_000 * u128::from(now.online_cpus);
     let share = share.checked_div(u128::from(host)).unwrap_or_default();
@@ -186,10 +183,7 @@ fn table(titles: &[String], rows: &[Vec<String>]) -> String {
     let widths: Vec<usize> = (0..titles.len()).map(width).collect();
     let mut text = String::new();
     for line in std::iter::once(titles).chain(rows.iter().map(Vec::as_slice)) {
-        let cells = line
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"));
+        let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         text.push_str(cells.collect::<String>().trim_end());
         text.push('\n');
     }

@@ -18,15 +18,10 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
     let client = client(global)?;
     let (engine, store) = tokio::join!(client.version(), store.version());
-    let code = if engine.is_err() && store.is_err() {
-        FAILED
-    } else {
-        0
-    };
+    let code = if engine.is_err() && store.is_err() { FAILED } else { 0 };
     if let Some(template) = &args.template {
         // Templates use docker's field names.
-        let document =
-            json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
+        let document = json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
         print(&Format::new(template)?.document(&document)?)?;
         return Ok(code);
     }
@@ -44,10 +39,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
         Err(error) => report(&format!("engine: {}", hints::with_hint(&error.into()))),
     }
     match store {
-        Ok(store) => print_line(&format!(
-            "store: {} (cluster {})",
-            store.etcdserver, store.etcdcluster
-        ))?,
+        Ok(store) => print_line(&format!("store: {} (cluster {})", store.etcdserver, store.etcdcluster))?,
         Err(error) => report(&format!("store: {}", hints::with_hint(&error.into()))),
     }
     Ok(code)

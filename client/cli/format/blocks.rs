@@ -120,18 +120,11 @@ mod tests {
             ("{{range x}}\n{{if\ny}}{{end}}", 1, "{{range}} has no {{end}}"),
             ("{{/*\n*/}}{{define \"x\"}}", 2, "{{define}} has no {{end}}"),
             ("\n{{else}}", 2, "{{else}} is outside"),
-            (
-                "{{if x}}{{else}}\n{{else}}{{end}}",
-                2,
-                "{{if}} has an {{else}} already",
-            ),
+            ("{{if x}}{{else}}\n{{else}}{{end}}", 2, "{{if}} has an {{else}} already"),
             ("{{if x}}{{break}}{{end}}", 1, "{{break}} is outside of {{range}}"),
         ] {
             let (at, reason) = check(text).expect_err(text);
-            assert!(
-                at == line && reason.starts_with(expected),
-                "{text}: {at} {reason}"
-            );
+            assert!(at == line && reason.starts_with(expected), "{text}: {at} {reason}");
         }
     }
 }

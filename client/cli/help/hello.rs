@@ -37,10 +37,7 @@ pub(crate) fn run() -> ! {
     log(&format!("{} answers on port {PORT}", host_name()));
     thread::spawn(move || serve(&listener));
     let received = stop_signals.wait();
-    log(&format!(
-        "ended by {}",
-        received.map_or("an error", Signal::as_str)
-    ));
+    log(&format!("ended by {}", received.map_or("an error", Signal::as_str)));
     exit(i32::from(received.is_err()));
 }
 

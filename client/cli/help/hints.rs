@@ -33,11 +33,7 @@ fn path(error: &Error) -> Vec<String> {
     let mut command = &root;
     let mut path = Vec::new();
     let usage = usage.to_string();
-    for word in usage
-        .split_whitespace()
-        .skip_while(|word| *word != "berth")
-        .skip(1)
-    {
+    for word in usage.split_whitespace().skip_while(|word| *word != "berth").skip(1) {
         let Some(inner) = command.find_subcommand(word) else {
             break;
         };
@@ -80,9 +76,7 @@ fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
         .iter()
         .skip(1)
         .take_while(|word| !word.to_string_lossy().starts_with(flag.as_str()));
-    let command = before
-        .into_iter()
-        .find(|word| cli.find_subcommand(word).is_some());
+    let command = before.into_iter().find(|word| cli.find_subcommand(word).is_some());
     let has = |command: &&Command| {
         command.get_arguments().any(|argument| {
             let long = argument
@@ -121,9 +115,7 @@ mod tests {
     fn misplaced_flags_get_a_hint() {
         let check = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let error = Cli::try_parse_from(&args)
-                .map(drop)
-                .expect_err("no such flag there");
+            let error = Cli::try_parse_from(&args).map(drop).expect_err("no such flag there");
             misplaced(&error, &args)
         };
         let hint = check("berth --data-dir /x dev").expect("a flag of some commands");
@@ -134,9 +126,6 @@ mod tests {
         assert_eq!(check("berth --nonsense dev"), None);
         assert_eq!(check("berth get --data-dir /x"), None);
         let hint = check("berth get --ca-file ca.pem /x").expect("a flag of all commands for keys");
-        assert_eq!(
-            hint,
-            "--ca-file must come before the command: berth --ca-file … get …"
-        );
+        assert_eq!(hint, "--ca-file must come before the command: berth --ca-file … get …");
     }
 }

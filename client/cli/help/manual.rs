@@ -77,10 +77,7 @@ fn settings() -> String {
                 && seen.insert(variable.clone())
             {
                 text.push('\n');
-                comment(
-                    &mut text,
-                    &arg.get_help().map(ToString::to_string).unwrap_or_default(),
-                );
+                comment(&mut text, &arg.get_help().map(ToString::to_string).unwrap_or_default());
                 let _ = writeln!(text, "#{variable}={}", value(arg));
             }
         }

@@ -62,28 +62,16 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
 }
 
 /// Prints, for each container of a drained host, whether it moved or stays. Returns their IDs.
-async fn follow_drain(
-    engine: &EngineClient,
-    name: &str,
-    mut all: Vec<PlacementRow>,
-) -> Result<Vec<String>, Failure> {
+async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementRow>) -> Result<Vec<String>, Failure> {
     let mut pending: BTreeMap<String, Progress> = BTreeMap::new();
     let mut done = Vec::new();
     // An earlier command may already have started a move.
     let origin = format!("moved from {name},");
     let is_leaving = |row: &PlacementRow| {
-        row.host == name
-            || !row.is_settled
-                && row
-                    .reasons
-                    .first()
-                    .is_some_and(|reason| reason.starts_with(&origin))
+        row.host == name || !row.is_settled && row.reasons.first().is_some_and(|reason| reason.starts_with(&origin))
     };
     loop {
-        for row in all
-            .iter()
-            .filter(|row| is_leaving(row) && !done.contains(&row.id))
-        {
+        for row in all.iter().filter(|row| is_leaving(row) && !done.contains(&row.id)) {
             pending.entry(row.id.clone()).or_default();
         }
         if pending.is_empty() {
@@ -135,8 +123,8 @@ async fn follow_drain(
 
 /// Why a container cannot leave a drained host; `None` while it may still move.
 fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
-    let is_stuck = row.waits.contains(" tries again: ")
-        || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
+    let is_stuck =
+        row.waits.contains(" tries again: ") || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
     let mut reasons = [&row.stays].into_iter().chain(is_stuck.then_some(&row.waits));
     reasons.find(|reason| !reason.is_empty())
 }
@@ -212,8 +200,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
             .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
         print(&output::columns(&["CONTAINERS", "FROM", "TO"], lines))?;
     }
-    let question =
-        "Each is stopped, and started anew on the other host without the files that it has written.\n";
+    let question = "Each is stopped, and started anew on the other host without the files that it has written.\n";
     if moves.is_empty() || args.dry_run || !args.force && !confirm(question, "nothing was moved")? {
         return Ok(0);
     }
@@ -245,13 +232,8 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
                 return Ok(false);
             }
             Err(row) => {
-                row.into_iter().for_each(|row| {
-                    note(&format!(
-                        "{names} moved to {}{}",
-                        row.host,
-                        left_volumes_suffix(row)
-                    ))
-                });
+                row.into_iter()
+                    .for_each(|row| note(&format!("{names} moved to {}{}", row.host, left_volumes_suffix(row))));
                 let troubled = rows.iter().find(|row| !row.waits.is_empty());
                 troubled.into_iter().for_each(|row| progress.report(row));
                 return Ok(troubled.is_none());

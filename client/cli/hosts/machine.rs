@@ -41,9 +41,8 @@ impl Machines {
     async fn read(engine: EngineClient) -> anyhow::Result<Self> {
         let hosts = engine.hosts().await?;
         let own = hosts.into_iter().find(|row| row.is_own);
-        let own = own.context(
-            "machines are hosts of a cluster, and this host belongs to none: berth up creates one",
-        )?;
+        let own =
+            own.context("machines are hosts of a cluster, and this host belongs to none: berth up creates one")?;
         Ok(Self {
             all: engine.machines().await?,
             own_host_id: own.host.id,
@@ -76,9 +75,7 @@ impl Machines {
         match command {
             MachineCommand::Create(args) => self.create(&args).await?,
             MachineCommand::Ls(args) => return self.list(global, &args).await,
-            MachineCommand::Inspect { format, machine } => {
-                show::inspect(self.find(&machine.name)?, format.as_deref())?
-            }
+            MachineCommand::Inspect { format, machine } => show::inspect(self.find(&machine.name)?, format.as_deref())?,
             MachineCommand::Status(machine) => {
                 print_line(self.state(self.find(&machine.name)?, &self.engine.hosts().await?))?
             }
@@ -166,15 +163,8 @@ impl Machines {
 
     async fn remove(&self, name: &str, force: bool) -> anyhow::Result<()> {
         let machine = self.find(name)?;
-        let is_in_cluster = async || {
-            Ok::<_, anyhow::Error>(
-                self.engine
-                    .hosts()
-                    .await?
-                    .iter()
-                    .any(|row| row.host.id == machine.host),
-            )
-        };
+        let is_in_cluster =
+            async || Ok::<_, anyhow::Error>(self.engine.hosts().await?.iter().any(|row| row.host.id == machine.host));
         let mut removed = self.find_manageable(name).map(drop);
         if removed.is_ok() && is_in_cluster().await? {
             removed = match &machine.driver {
@@ -182,9 +172,7 @@ impl Machines {
                 MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
                     Ok(self.engine.remove_host(&machine.host, true).await?)
                 }
-                MachineDriver::Generic { .. } => Shell::for_machine(machine)?
-                    .service(&["berth", "leave"])
-                    .map(drop),
+                MachineDriver::Generic { .. } => Shell::for_machine(machine)?.service(&["berth", "leave"]).map(drop),
             };
         }
         if machine.driver.home().is_some() {
@@ -193,9 +181,7 @@ impl Machines {
         match removed {
             Ok(()) => {}
             Err(error) if !force => {
-                return Err(anyhow!(
-                    "{error:#}; -f removes {name} from the cluster all the same"
-                ));
+                return Err(anyhow!("{error:#}; -f removes {name} from the cluster all the same"));
             }
             Err(_) if is_in_cluster().await? => self.engine.remove_host(&machine.host, true).await?,
             Err(_) => {}
@@ -208,13 +194,8 @@ impl Machines {
 /// Runs a program attached to the terminal and returns its exit code.
 fn run_interactive(mut command: Command) -> anyhow::Result<u8> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let status = command
-        .status()
-        .with_context(|| format!("cannot run {program}"))?;
-    Ok(status
-        .code()
-        .and_then(|code| u8::try_from(code).ok())
-        .unwrap_or(FAILED))
+    let status = command.status().with_context(|| format!("cannot run {program}"))?;
+    Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(FAILED))
 }
 
 fn require_local(machine: &Machine, action: &str) -> anyhow::Result<()> {

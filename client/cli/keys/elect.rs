@@ -100,9 +100,7 @@ async fn run_candidate(
     let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
     // If the store rejected the candidate, that error is reported instead.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
-        report(&format!(
-            "{name} stays in the election until its TTL expires: {reason}"
-        ));
+        report(&format!("{name} stays in the election until its TTL expires: {reason}"));
     }
     ended
 }
@@ -120,9 +118,7 @@ async fn lead(
         };
         leaders.show(Some(name))?;
         let client = client.clone().with_limit(lease.renewal_timeout());
-        let loss = lease
-            .keep_alive(async || candidate.renew(&client).await, |_| {})
-            .await;
+        let loss = lease.keep_alive(async || candidate.renew(&client).await, |_| {}).await;
         leaders.shown = None;
         report(&format!("{name} is no longer the leader: {loss}"));
     }

@@ -177,11 +177,7 @@ fn filter_insecure_endpoints(discovered: &str, insecure: bool) -> String {
         }
         is_allowed
     };
-    discovered
-        .split(',')
-        .filter(is_allowed)
-        .collect::<Vec<_>>()
-        .join(",")
+    discovered.split(',').filter(is_allowed).collect::<Vec<_>>().join(",")
 }
 
 /// A command with its flags and positional arguments.

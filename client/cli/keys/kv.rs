@@ -77,9 +77,7 @@ pub(crate) async fn mk(session: &Session, args: MkArgs) -> Outcome {
         let call = KeysCall::post(&args.key).form("value", value);
         session.send(&call.form_if("ttl", args.ttl)).await?
     } else {
-        let call = KeysCall::put(&args.key)
-            .query("prevExist", false)
-            .form("value", value);
+        let call = KeysCall::put(&args.key).query("prevExist", false).form("value", value);
         session.send_once(&call.form_if("ttl", args.ttl)).await?
     };
     session.show(&response)?;
@@ -97,9 +95,7 @@ pub(crate) async fn update(session: &Session, args: UpdateArgs) -> Outcome {
 }
 
 pub(crate) async fn dir(session: &Session, args: DirArgs, request: DirRequest) -> Outcome {
-    let call = KeysCall::put(&args.key)
-        .query("dir", true)
-        .form_if("ttl", args.ttl);
+    let call = KeysCall::put(&args.key).query("dir", true).form_if("ttl", args.ttl);
     let response = match request {
         DirRequest::Create => session.send_once(&call.query("prevExist", false)).await?,
         DirRequest::Set => session.send(&call).await?,

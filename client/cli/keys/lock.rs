@@ -76,12 +76,7 @@ fn unique_owner_name() -> std::io::Result<String> {
 }
 
 /// Acquires the lock, holds it for the command or until a signal, and releases it.
-async fn run_with_lock(
-    queue: &impl LockQueue,
-    client: &EtcdClient,
-    args: &LockArgs,
-    signals: &mut Signals,
-) -> Outcome {
+async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockArgs, signals: &mut Signals) -> Outcome {
     let lock = tokio::select! {
         lock = queue.acquire() => lock?,
         received = signals.next() => {

@@ -127,10 +127,7 @@ fn parse_reply(response: &Answer) -> ModuleReply {
         _ if response.status.is_server_error() && number.is_none_or(|number| number >= FIRST_RAFT_ERROR) => {
             ModuleReply::Unavailable(text)
         }
-        _ => ModuleReply::Rejected(Failure::new(
-            STORE_ERROR,
-            anyhow::Error::msg(format_error_body(text)),
-        )),
+        _ => ModuleReply::Rejected(Failure::new(STORE_ERROR, anyhow::Error::msg(format_error_body(text)))),
     }
 }
 
@@ -172,7 +169,5 @@ impl From<ModuleReply> for Renewal {
 }
 
 fn failure_message(failure: Failure) -> String {
-    failure
-        .error
-        .map_or_else(String::new, |error| format!("{error:#}"))
+    failure.error.map_or_else(String::new, |error| format!("{error:#}"))
 }

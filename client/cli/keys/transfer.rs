@@ -38,8 +38,7 @@ const UNBATCHED_KEYS: usize = 1000;
 const MAX_REPORTED_ERRORS: usize = 1000;
 
 /// Hint shown when the input format is not recognized.
-const INPUT_FORMAT_HINT: &str =
-    "`berth import --keys` reads what `berth export` writes, and responses from /v2/keys";
+const INPUT_FORMAT_HINT: &str = "`berth import --keys` reads what `berth export` writes, and responses from /v2/keys";
 
 /// Placeholder line number for keys from input that is not line-based.
 const NO_LINE: u64 = 0;
@@ -111,9 +110,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
         return "unexpected end of input".to_owned();
     }
     let text = error.to_string();
-    let what = text
-        .rsplit_once(" at line ")
-        .map_or(text.as_str(), |(what, _)| what);
+    let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
     if error.is_syntax() {
         format!("invalid JSON: {what}")
     } else {
@@ -124,9 +121,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
 fn bar(unit: &str) -> ProgressBar {
     // indicatif draws on standard error, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
-    if let Ok(style) =
-        ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {unit} {{elapsed}} {{msg}}"))
-    {
+    if let Ok(style) = ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {unit} {{elapsed}} {{msg}}")) {
         bar.set_style(style);
     }
     bar.enable_steady_tick(Duration::from_millis(200));
@@ -193,9 +188,7 @@ impl Export<'_> {
                     let mut inner = self.write_listing(node.nodes)?;
                     waiting.append(&mut inner);
                 }
-                Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => {
-                    self.removed_directories += 1
-                }
+                Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => self.removed_directories += 1,
                 Err(failures) => return Err(self.session.failed(failures, false)),
             }
         }
@@ -242,17 +235,14 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
     };
     let mut input = BufReader::new(input);
     let first_bytes = input.fill_buf().map_err(|error| file_error(path, error))?;
-    let input: Box<dyn BufRead> =
-        if first_bytes.starts_with(&[0xff, 0xfe]) || first_bytes.starts_with(&[0xfe, 0xff]) {
-            // UTF-16 input must be decoded before it can be split into lines.
-            let mut all = Vec::new();
-            input
-                .read_to_end(&mut all)
-                .map_err(|error| file_error(path, error))?;
-            Box::new(io::Cursor::new(unmarked(all)))
-        } else {
-            Box::new(input)
-        };
+    let input: Box<dyn BufRead> = if first_bytes.starts_with(&[0xff, 0xfe]) || first_bytes.starts_with(&[0xfe, 0xff]) {
+        // UTF-16 input must be decoded before it can be split into lines.
+        let mut all = Vec::new();
+        input.read_to_end(&mut all).map_err(|error| file_error(path, error))?;
+        Box::new(io::Cursor::new(unmarked(all)))
+    } else {
+        Box::new(input)
+    };
     let session = session.with_keep_alive();
     let mut import = Import {
         session: &session,
@@ -264,9 +254,7 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
         pending_keys: HashSet::new(),
         summary: ImportSummary::default(),
     };
-    let ended = import
-        .import_all(input, args.prefix.as_deref().unwrap_or(""))
-        .await;
+    let ended = import.import_all(input, args.prefix.as_deref().unwrap_or("")).await;
     import.bar.finish_and_clear();
     note(&import.summary.text());
     if import.summary.all_failed() {
@@ -347,9 +335,7 @@ impl Import<'_> {
     /// Imports JSON that is not line-based. Writes nothing unless the whole input parses.
     async fn import_document(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
         let mut text = Vec::new();
-        input
-            .take(documents::MAX_DOCUMENT_BYTES + 1)
-            .read_to_end(&mut text)?;
+        input.take(documents::MAX_DOCUMENT_BYTES + 1).read_to_end(&mut text)?;
         if u64::try_from(text.len()).is_ok_and(|length| length > documents::MAX_DOCUMENT_BYTES) {
             return Err(Failure::usage(format!(
                 "JSON that is not in lines is read up to {} MiB: `berth --endpoints URL export` writes lines",
@@ -406,8 +392,7 @@ impl Import<'_> {
         if !self.batch.is_empty() {
             self.drain(MAX_CONCURRENT_WRITES - 1).await?;
             let batch = std::mem::take(&mut self.batch);
-            self.writes
-                .spawn(batch.write(self.session.clone(), self.skip_existing));
+            self.writes.spawn(batch.write(self.session.clone(), self.skip_existing));
         }
         Ok(())
     }
@@ -452,12 +437,7 @@ impl Import<'_> {
 /// The next line without its newline, or the reason it is invalid; `None` at EOF.
 fn next_line(input: &mut impl BufRead) -> io::Result<Option<Result<String, &'static str>>> {
     let mut bytes = Vec::new();
-    if input
-        .by_ref()
-        .take(MAX_LINE_BYTES)
-        .read_until(b'\n', &mut bytes)?
-        == 0
-    {
+    if input.by_ref().take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes)? == 0 {
         return Ok(None);
     }
     if bytes.last() == Some(&b'\n') {
@@ -496,14 +476,8 @@ async fn write_key(session: &Session, line: &ExportLine, skip_existing: bool) ->
 }
 
 async fn write_directory(session: &Session, line: &ExportLine, skip_existing: bool) -> LineResult {
-    let call = KeysCall::put(&line.key)
-        .query("dir", true)
-        .form_if("ttl", line.ttl);
-    match session
-        .client()
-        .send(&call.clone().query("prevExist", false))
-        .await
-    {
+    let call = KeysCall::put(&line.key).query("dir", true).form_if("ttl", line.ttl);
+    match session.client().send(&call.clone().query("prevExist", false)).await {
         Ok(_) => return LineResult::Written,
         Err(failures) if error_code(&failures) == Some(KEY_EXISTS) => {}
         Err(failures) => return classify_write_failure(failures),

@@ -178,10 +178,7 @@ impl NoticeEvent {
         match self {
             Self::Store { reason } => format!("the store has no majority: {reason}"),
             Self::Instance(gone) => {
-                let services = gone
-                    .services
-                    .iter()
-                    .map(|(name, left)| format!("{name} ({left} left)"));
+                let services = gone.services.iter().map(|(name, left)| format!("{name} ({left} left)"));
                 let services: Vec<String> = services.collect();
                 let addresses: Vec<&str> = gone.addresses.iter().map(String::as_str).collect();
                 let name = if gone.name.is_empty() { "" } else { " " };
@@ -263,11 +260,7 @@ mod tests {
         let many = payload(120, 0);
         assert_eq!(many["more"], 20);
         assert_eq!(many["notices"].as_array().map(Vec::len), Some(MAX_NOTICES));
-        assert!(
-            many["text"]
-                .as_str()
-                .is_some_and(|text| text.ends_with("and 20 more"))
-        );
+        assert!(many["text"].as_str().is_some_and(|text| text.ends_with("and 20 more")));
         let late = payload(1, 3);
         assert_eq!(late["lost"], 3);
         let text = late["text"].as_str().expect("a text");

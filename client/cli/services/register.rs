@@ -147,8 +147,8 @@ impl AnnouncerHandle {
         // The key list is not persisted: keys left by a killed process expire with its lease.
         let registered = RegisteredKeys::in_memory();
         let store = session.client().clone();
-        let announcer = Announcer::new(store, &args.prefix, args.ttl, None, registered)
-            .with_layouts(args.registry_layout.clone());
+        let announcer =
+            Announcer::new(store, &args.prefix, args.ttl, None, registered).with_layouts(args.registry_layout.clone());
         let (stop, stopped) = oneshot::channel();
         Self {
             announcer: tokio::spawn(announcer.run(registrations, stopped)),

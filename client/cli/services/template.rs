@@ -207,8 +207,7 @@ impl TemplateRunner {
             return Ok(());
         }
         let path = target.display();
-        let staged =
-            StagedFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
+        let staged = StagedFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
         if let Some(check) = check {
             let line = commands::line(&check, staged.path(), target)?;
             if let Err(why) = shell::run_captured(&line, Vec::new(), COMMAND_TIMEOUT).await {

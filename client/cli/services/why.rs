@@ -17,9 +17,7 @@ use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
 use crate::terminal::{note, print, print_line};
-use berth_discovery::announce::{
-    CHANGES, Change, INSTANCES, InstanceDocument, key_segment_error, services_directory,
-};
+use berth_discovery::announce::{CHANGES, Change, INSTANCES, InstanceDocument, key_segment_error, services_directory};
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{Evidence, explain};
 
@@ -81,10 +79,7 @@ async fn gather(
         .filter(|instance| explain::matches_name(instance, &args.service) || is_found(instance))
         .collect();
     let routes = reachability(&instances);
-    let mut services: BTreeSet<&str> = instances
-        .iter()
-        .map(|instance| instance.service.as_str())
-        .collect();
+    let mut services: BTreeSet<&str> = instances.iter().map(|instance| instance.service.as_str()).collect();
     services.insert(&args.service);
     services.retain(|service| key_segment_error(service).is_none());
     let (mut keys, mut changes) = (Vec::new(), Vec::<Change>::new());
@@ -125,9 +120,7 @@ fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Re
     }
     let leads = networks.into_iter().flat_map(|(network, endpoints)| {
         let addresses: Vec<Ipv4Addr> = endpoints.iter().map(|(.., address)| *address).collect();
-        let endpoints = endpoints
-            .into_iter()
-            .zip(bridge_reachability(network, &addresses));
+        let endpoints = endpoints.into_iter().zip(bridge_reachability(network, &addresses));
         endpoints.map(|((id, address, _), leads)| ((id.to_owned(), address.to_owned()), leads))
     });
     leads.collect()

@@ -32,9 +32,7 @@ impl Project {
 }
 
 fn object(map: &Map) -> Object<String, Json> {
-    map.iter()
-        .map(|(name, node)| (name.clone(), json(node)))
-        .collect()
+    map.iter().map(|(name, node)| (name.clone(), json(node))).collect()
 }
 
 fn json(node: &Node) -> Json {
@@ -43,10 +41,7 @@ fn json(node: &Node) -> Json {
         Value::List(list) => Json::Array(list.iter().map(json).collect()),
         Value::Map(map) => Json::Object(object(map)),
         Value::Text { text, plain } => {
-            let number = text
-                .parse::<i64>()
-                .ok()
-                .filter(|number| number.to_string() == *text);
+            let number = text.parse::<i64>().ok().filter(|number| number.to_string() == *text);
             match (plain, text.as_str(), number) {
                 (true, "true", _) => Json::Bool(true),
                 (true, "false", _) => Json::Bool(false),

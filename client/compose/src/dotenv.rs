@@ -90,9 +90,7 @@ impl DotenvParser<'_> {
         let end = text.find(['=', ':']).unwrap_or(text.len());
         let name = text[..end].trim_end().to_owned();
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(self
-                .location()
-                .error(format!("{line:?}: NAME=VALUE belongs there")));
+            return Err(self.location().error(format!("{line:?}: NAME=VALUE belongs there")));
         }
         if end == text.len() {
             self.skip_line();
@@ -221,13 +219,7 @@ mod tests {
     fn read(text: &str) -> String {
         let variables = |name: &str| (name == "OUT").then(|| "o".to_owned());
         let mut parsed = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
-        if let Err(error) = parse(
-            &Arc::from("f"),
-            text,
-            &variables,
-            &mut parsed,
-            &Warnings::default(),
-        ) {
+        if let Err(error) = parse(&Arc::from("f"), text, &variables, &mut parsed, &Warnings::default()) {
             return error.to_string();
         }
         parsed.remove("BEFORE");
@@ -245,10 +237,7 @@ mod tests {
             ("export A=1\nexported=2\nOUT\nNONE", "A=1|OUT=o|exported=2"),
             ("A=x # why\nB=x#y\nC=#ff8800\nD=", "A=x|B=x#y|C=#ff8800|D="),
             ("A=x\t# y\nB= # z", "A=x\t# y|B=# z"),
-            (
-                "A='x $B # y'\nB=\"a\\nb\\\"\" # z\nC=3",
-                "A=x $B # y|B=a\nb\"|C=3",
-            ),
+            ("A='x $B # y'\nB=\"a\\nb\\\"\" # z\nC=3", "A=x $B # y|B=a\nb\"|C=3"),
             ("A='Let\\'s go'\nB='a\\\\b\\n'", "A=Let's go|B=a\\\\b\\n"),
             ("A=\"a\\$b\"\nB=\"a$$b\"\nC=\"a\\\\\"", "A=a$b|B=a$b|C=a\\"),
             ("A=\"t\\tt \\0101 \\012 \\x41 \\c\"", "A=t\tt A \\12 \\x41 \\c"),
@@ -262,10 +251,7 @@ mod tests {
             ("A=1\nx y=2", "f line 2: \"x y=2\": NAME=VALUE belongs there"),
             ("A=1\n\n=2", "f line 3: \"=2\": NAME=VALUE belongs there"),
             ("A='1", "f line 1: A: a quote is not closed"),
-            (
-                "A=${B:?set it}",
-                "f line 1: A: the variable B is required: set it",
-            ),
+            ("A=${B:?set it}", "f line 1: A: the variable B is required: set it"),
         ] {
             assert_eq!(read(text), expected, "{text}");
         }

@@ -81,10 +81,7 @@ impl<'a> Fields<'a> {
 
     /// The source location of a key, or of the mapping if the key is absent.
     pub(crate) fn location_of(&self, key: &str) -> SourceLocation {
-        self.map
-            .get(key)
-            .map_or(&self.location, |node| &node.location)
-            .clone()
+        self.map.get(key).map_or(&self.location, |node| &node.location).clone()
     }
 
     /// Rewrites a value in place before it is read.
@@ -218,9 +215,7 @@ impl<'a> Fields<'a> {
         };
         match node.value {
             Value::List(list) => Ok(list),
-            Value::Text { .. } | Value::Map(_) | Value::Null => {
-                Err(self.error(&node, key, "expected a list"))
-            }
+            Value::Text { .. } | Value::Map(_) | Value::Null => Err(self.error(&node, key, "expected a list")),
         }
     }
 

@@ -45,9 +45,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
     let is_service = |name: &str, node: &Node| {
         !TOP_LEVEL_KEYS.contains(&name)
             && !name.starts_with("x-")
-            && SERVICE_MARKER_KEYS
-                .iter()
-                .any(|marker| node.get(marker).is_some())
+            && SERVICE_MARKER_KEYS.iter().any(|marker| node.get(marker).is_some())
     };
     let holds_services = |name: &str, node: &Node| {
         let below = node.as_map().into_iter().flatten();
@@ -84,12 +82,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
             legacy_services: BTreeSet::new(),
         });
     };
-    let legacy_services = services
-        .as_map()
-        .into_iter()
-        .flat_map(Map::keys)
-        .cloned()
-        .collect();
+    let legacy_services = services.as_map().into_iter().flat_map(Map::keys).cloned().collect();
     top.insert("services".to_owned(), services);
     Ok(SpecFile { top, legacy_services })
 }

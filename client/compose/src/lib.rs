@@ -32,12 +32,12 @@ pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::Upload;
 pub use plan::{
-    Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOff, Plan, Recreate, Step,
-    UpOptions, is_unknown, number_of, service_of,
+    Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOff, Plan, Recreate, Step, UpOptions,
+    is_unknown, number_of, service_of,
 };
 pub use project::Project;
 pub use service::{
-    Build, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX,
-    Service, shell_split,
+    Build, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
+    shell_split,
 };
 pub use yaml::{MAX_FILE_BYTES, YamlParser};

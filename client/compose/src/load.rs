@@ -100,11 +100,7 @@ pub(crate) struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub(crate) fn new(
-        environment: &'a dyn LoadEnvironment,
-        warnings: &'a Warnings,
-        current_dir: &Path,
-    ) -> Self {
+    pub(crate) fn new(environment: &'a dyn LoadEnvironment, warnings: &'a Warnings, current_dir: &Path) -> Self {
         Self {
             environment,
             warnings,
@@ -130,9 +126,7 @@ impl<'a> Loader<'a> {
         };
         let given: Vec<PathBuf> = options.files.iter().map(resolve).collect();
         let first = given.first().filter(|path| path.as_os_str() != "-");
-        let dir = first
-            .and_then(|path| path.parent())
-            .unwrap_or(&options.current_dir);
+        let dir = first.and_then(|path| path.parent()).unwrap_or(&options.current_dir);
         let dir = options.directory.as_ref().map_or(dir.to_owned(), resolve);
         let env_files: Vec<PathBuf> = match options.env_files.as_slice() {
             [] => self.env_files(&options.current_dir),
@@ -164,13 +158,8 @@ impl<'a> Loader<'a> {
         let name = self.name(options, &trees, &directory, &file_vars)?;
         file_vars.set("COMPOSE_PROJECT_NAME", &name);
         let top = self.merge_files(trees, &directory, &file_vars, &mut Vec::new())?;
-        let env_profiles = file_vars
-            .get(self.environment, "COMPOSE_PROFILES")
-            .unwrap_or_default();
-        let env_profiles = env_profiles
-            .split(',')
-            .map(str::trim)
-            .filter(|name| !name.is_empty());
+        let env_profiles = file_vars.get(self.environment, "COMPOSE_PROFILES").unwrap_or_default();
+        let env_profiles = env_profiles.split(',').map(str::trim).filter(|name| !name.is_empty());
         let profiles = match options.profiles.as_slice() {
             [] => env_profiles.map(ToOwned::to_owned).collect(),
             profiles => profiles.to_vec(),
@@ -194,11 +183,7 @@ impl<'a> Loader<'a> {
 
     /// Finds the files when no `-f` is given: from `COMPOSE_FILE`, or by default name in `start` or its parents.
     fn find(&self, current_dir: &Path, start: &Path, file_vars: &FileVariables) -> Result<Vec<PathBuf>> {
-        let variable = |name: &str| {
-            file_vars
-                .get(self.environment, name)
-                .filter(|text| !text.is_empty())
-        };
+        let variable = |name: &str| file_vars.get(self.environment, name).filter(|text| !text.is_empty());
         if let Some(files) = variable("COMPOSE_FILE") {
             let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
             let files = files.split(separator.as_str()).filter(|file| !file.is_empty());
@@ -317,12 +302,7 @@ impl<'a> Loader<'a> {
             directory: base.to_owned(),
             home: self.environment.variable("HOME"),
         };
-        for (name, node) in top
-            .get_mut("services")
-            .and_then(Node::as_map_mut)
-            .into_iter()
-            .flatten()
-        {
+        for (name, node) in top.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten() {
             if let Value::Map(service) = &mut node.value {
                 normalize::service(service, &base);
             } else if node.merge_mode != MergeMode::Reset {
@@ -358,12 +338,7 @@ impl<'a> Loader<'a> {
     /// Puts legacy-format services on the default bridge network, unless a later file overrides that.
     fn apply_legacy_defaults(&self, mut top: Map) -> Map {
         let mut names = Vec::new();
-        for (name, node) in top
-            .get_mut("services")
-            .and_then(Node::as_map_mut)
-            .into_iter()
-            .flatten()
-        {
+        for (name, node) in top.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten() {
             let location = node.location.clone();
             let Some(service) = node.as_map_mut().filter(|_| self.legacy_services.contains(name)) else {
                 continue;
@@ -395,8 +370,5 @@ pub(crate) fn project_name(text: &str) -> String {
     let letters = small
         .chars()
         .filter(|letter| letter.is_ascii_alphanumeric() || ['-', '_'].contains(letter));
-    letters
-        .collect::<String>()
-        .trim_start_matches(['-', '_'])
-        .to_owned()
+    letters.collect::<String>().trim_start_matches(['-', '_']).to_owned()
 }

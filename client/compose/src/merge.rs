@@ -29,9 +29,7 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
             *base = overlay;
         }
         (Value::Map(base), Value::Map(overlay)) => maps(base, overlay, key),
-        (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => {
-            lists(base, overlay, key)
-        }
+        (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => lists(base, overlay, key),
         // An empty `command:` clears the inherited command.
         (value, Value::Null) if REPLACED_LIST_KEYS.contains(&key) => *value = Value::Null,
         (_, Value::Null) => {}
@@ -71,10 +69,7 @@ fn target(item: &Node, key: &str) -> Option<String> {
     }
     let names = ["target", "source"];
     let text = match &item.value {
-        Value::Map(map) => names
-            .iter()
-            .find_map(|name| map.get(*name)?.as_text())?
-            .to_owned(),
+        Value::Map(map) => names.iter().find_map(|name| map.get(*name)?.as_text())?.to_owned(),
         Value::Text { text, .. } => match text.split(':').collect::<Vec<_>>().as_slice() {
             [_, target, ..] => (*target).to_owned(),
             _ => text.clone(),

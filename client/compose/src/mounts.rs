@@ -70,9 +70,7 @@ impl Mounts {
                     self.parse_short_syntax(&text, declared)
                         .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
                 }
-                Value::Map(_) => {
-                    self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?
-                }
+                Value::Map(_) => self.parse_long_syntax(Fields::new(item, path.as_str(), warnings)?, declared)?,
                 Value::Null | Value::List(_) => {
                     return Err(location.error(format!("{path}: expected SOURCE:TARGET")));
                 }
@@ -175,11 +173,7 @@ impl Mounts {
         }
     }
 
-    fn parse_long_syntax(
-        &mut self,
-        mut fields: Fields<'_>,
-        declared: &BTreeMap<String, Volume>,
-    ) -> Result<()> {
+    fn parse_long_syntax(&mut self, mut fields: Fields<'_>, declared: &BTreeMap<String, Volume>) -> Result<()> {
         let location = fields.location.clone();
         let path = fields.path.clone();
         let error = |why: &str| location.error(format!("{path}: {why}"));
@@ -211,9 +205,7 @@ impl Mounts {
             }
             "volume" => {
                 if let Some(source) = source {
-                    mount.source = self
-                        .resolve_volume(&source, declared)
-                        .map_err(|why| error(&why))?;
+                    mount.source = self.resolve_volume(&source, declared).map_err(|why| error(&why))?;
                 }
                 if let Some(mut volume) = fields.mapping("volume")? {
                     mount.volume_options = Some(VolumeOptions {
@@ -259,9 +251,9 @@ impl Mounts {
             let location = item.location.clone();
             let mut fields = Fields::new(item, path.as_str(), warnings)?;
             let source = fields.text("source")?.unwrap_or_default();
-            let content = declared.get(&source).ok_or_else(|| {
-                location.error(format!("{path}: there is no {source:?} under {key}: at the top"))
-            })?;
+            let content = declared
+                .get(&source)
+                .ok_or_else(|| location.error(format!("{path}: there is no {source:?} under {key}: at the top")))?;
             let target = fields.text("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {
                 target
@@ -275,8 +267,7 @@ impl Mounts {
                 Content::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 Content::File(file) => {
                     if uid.is_some() || gid.is_some() || bits.is_some() {
-                        let message =
-                            format!("{path}.{source}: the file itself is there, with its own owner and mode");
+                        let message = format!("{path}.{source}: the file itself is there, with its own owner and mode");
                         warnings.add(&location, &message);
                     }
                     self.binds.push(format!("{file}:{target}:ro"));

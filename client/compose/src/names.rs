@@ -37,8 +37,7 @@ const COMPOSE_VERSION: &str = "2.0.0";
 
 fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     let all = pairs.into_iter().chain([(VERSION, COMPOSE_VERSION)]);
-    all.map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 pub(crate) fn network_labels(project: &str, key: &str) -> BTreeMap<String, String> {

@@ -76,9 +76,7 @@ pub(crate) fn volume(node: &mut Node, base: &PathResolver) {
     let is_bind = is(node.get("driver"), "local") && is(options.and_then(|options| options.get("o")), "bind");
     let options = node.as_map_mut().and_then(|volume| volume.get_mut("driver_opts"));
     if let Some(options) = options.and_then(Node::as_map_mut).filter(|_| is_bind) {
-        edit(options, "device", |node| {
-            change_text(node, |text| base.text(text))
-        });
+        edit(options, "device", |node| change_text(node, |text| base.text(text)));
     }
 }
 
@@ -196,9 +194,7 @@ fn each_text(node: &mut Node, change: impl Fn(&str) -> String) {
 fn build(node: &mut Node, base: &PathResolver) {
     string_to_mapping(node, "context");
     let Some(build) = node.as_map_mut() else { return };
-    edit(build, "context", |node| {
-        change_text(node, |text| base.context(text))
-    });
+    edit(build, "context", |node| change_text(node, |text| base.context(text)));
     for key in ["args", "labels", "additional_contexts"] {
         edit(build, key, pairs);
     }

@@ -37,8 +37,7 @@ pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
                     let Some(number) = rewritten(text) else { continue };
                     if parse_bool(text).is_none() {
                         let path = path.trim_start_matches('.');
-                        let message =
-                            format!("{path}: {text} without quotes is a number: it becomes {number}");
+                        let message = format!("{path}: {text} without quotes is a number: it becomes {number}");
                         warnings.add(&node.location, &message);
                     }
                     (*text, *plain) = (number, false);

@@ -32,10 +32,7 @@ pub(crate) fn is_path(source: &str) -> bool {
 impl PathResolver {
     /// Resolves a path to an absolute one.
     pub(crate) fn path(&self, text: &str) -> PathBuf {
-        let home = self
-            .home
-            .as_deref()
-            .filter(|_| text == "~" || text.starts_with("~/"));
+        let home = self.home.as_deref().filter(|_| text == "~" || text.starts_with("~/"));
         match home {
             Some(home) => clean_path(Path::new(&format!("{home}{}", &text[1..]))),
             None => clean_path(&self.directory.join(text)),

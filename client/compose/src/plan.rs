@@ -101,9 +101,7 @@ impl Call {
     #[must_use]
     pub fn status_labels(&self) -> (&'static str, &'static str) {
         match self {
-            Self::CreateNetwork(_) | Self::CreateVolume(_) | Self::CreateContainer { .. } => {
-                ("Creating", "Created")
-            }
+            Self::CreateNetwork(_) | Self::CreateVolume(_) | Self::CreateContainer { .. } => ("Creating", "Created"),
             Self::Upload { .. } => ("Copying", "Created"),
             Self::Start(_) => ("Starting", "Started"),
             Self::Stop(_) => ("Stopping", "Stopped"),

@@ -109,10 +109,7 @@ impl Project {
             let service = Service::read(&name, node, &context)?;
             Ok((name, service))
         };
-        let services = enabled
-            .into_iter()
-            .map(read)
-            .collect::<Result<BTreeMap<_, _>>>()?;
+        let services = enabled.into_iter().map(read).collect::<Result<BTreeMap<_, _>>>()?;
         let project = Self {
             name,
             directory,
@@ -156,17 +153,11 @@ impl Project {
         while !left.is_empty() {
             let is_ready = |name: &&String| {
                 let dependencies = self.services.get(*name).map(|service| &service.depends_on);
-                dependencies.is_none_or(|dependencies| {
-                    dependencies.keys().all(|dependency| !left.contains(dependency))
-                })
+                dependencies.is_none_or(|dependencies| dependencies.keys().all(|dependency| !left.contains(dependency)))
             };
             let ready: Vec<&String> = left.iter().copied().filter(is_ready).collect();
             if ready.is_empty() {
-                let names = left
-                    .iter()
-                    .map(|name| name.as_str())
-                    .collect::<Vec<_>>()
-                    .join(", ");
+                let names = left.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
                 return Err(ComposeError::Usage(format!(
                     "these services need each other in a circle: {names}"
                 )));

@@ -106,12 +106,7 @@ impl Project {
             }
         };
         let mut links = Vec::new();
-        for (other, alias) in service
-            .shares
-            .links
-            .iter()
-            .filter(|(other, _)| is_on_network(other))
-        {
+        for (other, alias) in service.shares.links.iter().filter(|(other, _)| is_on_network(other)) {
             match other {
                 ContainerRef::Container(name) => links.push(format!("{name}:{alias}")),
                 ContainerRef::Service(name) => {

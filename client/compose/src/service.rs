@@ -166,9 +166,9 @@ fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
         "weekly" => Ok(PullPolicy::After(7 * SECONDS_PER_DAY)),
         _ => {
             let every = text.strip_prefix("every_").and_then(seconds);
-            every.map(PullPolicy::After).ok_or(
-                "it must be always, missing, never, build, daily, weekly or every_TIME, such as every_12h",
-            )
+            every
+                .map(PullPolicy::After)
+                .ok_or("it must be always, missing, never, build, daily, weekly or every_TIME, such as every_12h")
         }
     }
 }
@@ -196,13 +196,7 @@ fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {
     let mut mounts = Mounts::default();
     mounts.volumes(fields, context.volumes, context.warnings)?;
     mounts.configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
-    mounts.configs_or_secrets(
-        fields,
-        "secrets",
-        "/run/secrets/",
-        context.secrets,
-        context.warnings,
-    )?;
+    mounts.configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context.warnings)?;
     Ok(mounts)
 }
 
@@ -244,10 +238,7 @@ fn networks(
             driver_opts: (!options.is_empty()).then_some(options),
             ..EndpointSettings::default()
         };
-        fields.reject_unsupported(&[(
-            "interface_name",
-            "names of a container's interfaces (interface_name)",
-        )])?;
+        fields.reject_unsupported(&[("interface_name", "names of a container's interfaces (interface_name)")])?;
         fields.finish();
         found.push((-priority, name, settings));
     }
@@ -259,18 +250,7 @@ fn networks(
         found.push((0, DEFAULT.to_owned(), settings));
     }
     found.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
-    let name = |name: &String| {
-        context
-            .networks
-            .get(name)
-            .map(|network| network.create.name.clone())
-    };
-    host.network_mode = found
-        .first()
-        .and_then(|(_, key, _)| name(key))
-        .unwrap_or_default();
-    Ok(found
-        .into_iter()
-        .map(|(_, name, settings)| (name, settings))
-        .collect())
+    let name = |name: &String| context.networks.get(name).map(|network| network.create.name.clone());
+    host.network_mode = found.first().and_then(|(_, key, _)| name(key)).unwrap_or_default();
+    Ok(found.into_iter().map(|(_, name, settings)| (name, settings)).collect())
 }

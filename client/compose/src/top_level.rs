@@ -154,9 +154,7 @@ pub(crate) fn configs_or_secrets(
                 )
             }
             _ => {
-                return Err(location.error(format!(
-                    "{kind}.{key}: it needs one of file, content and environment"
-                )));
+                return Err(location.error(format!("{kind}.{key}: it needs one of file, content and environment")));
             }
         };
         all.insert(key, content);

@@ -182,11 +182,7 @@ impl Builder<'_> {
 
     /// Expands an alias.
     fn alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
-        if self
-            .open
-            .iter()
-            .any(|open| open.anchor.as_deref() == Some(anchor))
-        {
+        if self.open.iter().any(|open| open.anchor.as_deref() == Some(anchor)) {
             return Err(location.error("the alias refers to a node that contains it"));
         }
         let Some(found) = self.anchors.get(anchor) else {
@@ -196,11 +192,7 @@ impl Builder<'_> {
         if self.nodes > MAX_NODES {
             return Err(too_many(&location));
         }
-        let Anchored {
-            mut node,
-            nodes,
-            depth,
-        } = found.clone();
+        let Anchored { mut node, nodes, depth } = found.clone();
         node.location = location;
         self.add(node, None, nodes, depth)
     }
@@ -302,9 +294,7 @@ fn apply_merge_key(map: &mut Map, merged: Node) -> Result<()> {
         }
         Value::List(list) => list.into_iter().try_for_each(|node| apply_merge_key(map, node)),
         Value::Null => Ok(()),
-        Value::Text { .. } => Err(merged
-            .location
-            .error("<<: expected a mapping or a list of mappings")),
+        Value::Text { .. } => Err(merged.location.error("<<: expected a mapping or a list of mappings")),
     }
 }
 
@@ -320,9 +310,8 @@ mod tests {
             Value::Text { text, plain: false } => format!("{text:?}"),
             Value::List(list) => format!("[{}]", list.iter().map(format_tree).collect::<Vec<_>>().join(" ")),
             Value::Map(map) => {
-                let entry = |(key, node): (&String, &Node)| {
-                    format!("{key}@{}:{}", node.location.line, format_tree(node))
-                };
+                let entry =
+                    |(key, node): (&String, &Node)| format!("{key}@{}:{}", node.location.line, format_tree(node));
                 format!("{{{}}}", map.iter().map(entry).collect::<Vec<_>>().join(" "))
             }
         }
@@ -330,11 +319,7 @@ mod tests {
 
     fn read(text: &str) -> String {
         match parse(&Arc::from("f"), text) {
-            Ok(documents) => documents
-                .iter()
-                .map(format_tree)
-                .collect::<Vec<_>>()
-                .join(" --- "),
+            Ok(documents) => documents.iter().map(format_tree).collect::<Vec<_>>().join(" --- "),
             Err(error) => error.to_string(),
         }
     }
@@ -382,15 +367,9 @@ mod tests {
         for (text, expected) in [
             ("a: 1\nb: 2\na: 3", "f line 3: a: it stands in line 1 already"),
             ("a: *x", "f line 1: *x: nothing above has the anchor &x"),
-            (
-                "a: &x [*x]",
-                "f line 1: the alias refers to a node that contains it",
-            ),
+            ("a: &x [*x]", "f line 1: the alias refers to a node that contains it"),
             ("[a]: b", "f line 1: expected a name followed by a colon"),
-            (
-                "a:\n  <<: x",
-                "f line 2: <<: expected a mapping or a list of mappings",
-            ),
+            ("a:\n  <<: x", "f line 2: <<: expected a mapping or a list of mappings"),
             (
                 "name:\u{a0}x\nb:\n  c: d\n",
                 "f line 1: the line has a no-break space, which is no blank for YAML",
@@ -425,9 +404,7 @@ mod tests {
         );
         let deep = format!("a: {}", "[".repeat(20_000));
         assert!(read(&deep).starts_with("f line 1: "), "{}", read(&deep));
-        let chain: String = (1..200)
-            .map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1))
-            .collect();
+        let chain: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
         assert!(read(&format!("a0: &a0 x\n{chain}")).contains("are nested"));
         let long = " ".repeat(MAX_FILE_BYTES + 1);
         assert!(read(&long).starts_with("f: 4194305 bytes are more"));

@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::{
-    Call, ContainerAction, DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
-    Recreate, UpOptions, number_of, service_of,
+    Call, ContainerAction, DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, Recreate,
+    UpOptions, number_of, service_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 
@@ -164,8 +164,7 @@ fn recreate_steps(name: &str) -> String {
 #[test]
 fn changes_recreate_only_affected_containers() {
     let changed = SHOP.replace("image: web\n", "image: web\n    user: me\n").leak();
-    let without =
-        "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
+    let without = "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
     let plain = UpOptions::default();
     // A second `up` changes nothing, and orphans are kept by default.
     assert_eq!(change(SHOP, &plain), "");
@@ -262,18 +261,9 @@ fn container_on_unresponsive_host_is_treated_as_possibly_running() {
     for container in &mut engine.resources.containers {
         "unknown".clone_into(&mut container.state);
     }
-    let count = |action| {
-        Plan::on_existing(&engine.resources, None, &[], action)
-            .steps
-            .len()
-    };
+    let count = |action| Plan::on_existing(&engine.resources, None, &[], action).steps.len();
     assert_eq!(
-        [
-            ContainerAction::Start,
-            ContainerAction::Stop,
-            ContainerAction::Kill
-        ]
-        .map(count),
+        [ContainerAction::Start, ContainerAction::Stop, ContainerAction::Kill].map(count),
         [3; 3]
     );
     assert_eq!(
@@ -296,9 +286,7 @@ fn up_rejects_same_project_name_on_two_hosts() {
     twin.labels.insert("berth.host".to_owned(), "b".to_owned());
     twin.names = vec!["/shop-db-1.b".to_owned()];
     engine.resources.containers.push(twin);
-    let error = shop
-        .up(&engine.resources, &UpOptions::default())
-        .expect_err("no plan");
+    let error = shop.up(&engine.resources, &UpOptions::default()).expect_err("no plan");
     assert!(
         error.to_string().starts_with("a and b each have a project shop"),
         "{error}"
@@ -322,12 +310,7 @@ fn up_recovers_from_interruption_at_any_step() {
         // The engine lists the newest containers first.
         engine.resources.containers.reverse();
         if starts {
-            engine.execute(&Plan::on_existing(
-                &engine.resources,
-                None,
-                &[],
-                ContainerAction::Start,
-            ));
+            engine.execute(&Plan::on_existing(&engine.resources, None, &[], ContainerAction::Start));
         }
         engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
         assert_eq!(engine.resources.containers.len(), 3, "after {done} steps");
@@ -356,9 +339,8 @@ fn replacement_with_possibly_missing_uploads_is_recreated() {
 
 #[test]
 fn recreate_keeps_anonymous_volume_with_options_or_fails() {
-    let shop = project(
-        "services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n",
-    );
+    let shop =
+        project("services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n");
     let forced = UpOptions {
         recreate: Recreate::Always,
         ..UpOptions::default()
@@ -385,9 +367,7 @@ fn recreate_keeps_anonymous_volume_with_options_or_fails() {
 
 #[test]
 fn recreate_leaves_other_containers_volumes_alone() {
-    let shop = project(
-        "services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n",
-    );
+    let shop = project("services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n");
     let mut options = UpOptions {
         recreate: Recreate::Always,
         ..UpOptions::default()
@@ -398,11 +378,7 @@ fn recreate_leaves_other_containers_volumes_alone() {
     engine.container("shop-backup-1").mounts = mounts;
     for step in shop.up(&engine.resources, &options).expect("a plan").steps {
         if let Call::CreateContainer { name, request } = step.call {
-            assert_eq!(
-                request.host_config.binds.is_some(),
-                name.ends_with("db-1"),
-                "{name}"
-            );
+            assert_eq!(request.host_config.binds.is_some(), name.ends_with("db-1"), "{name}");
         }
     }
 

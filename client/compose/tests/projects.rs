@@ -14,11 +14,7 @@ use case::Case;
 
 fn outcome(case: &Case) -> Result<String, String> {
     let project = case.project()?;
-    let mut lines: Vec<String> = project
-        .warnings
-        .iter()
-        .map(|note| format!("note: {note}"))
-        .collect();
+    let mut lines: Vec<String> = project.warnings.iter().map(|note| format!("note: {note}")).collect();
     if project.name != "app" {
         lines.push(format!("project: {}", project.name));
     }
@@ -31,10 +27,7 @@ fn outcome(case: &Case) -> Result<String, String> {
     Ok(lines.join("\n"))
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the crate writes no files, its test may"
-)]
+#[allow(clippy::disallowed_methods, reason = "the crate writes no files, its test may")]
 fn save_actual_output(name: &str, text: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     fs::write(&path, text).expect("the target directory");

@@ -268,11 +268,7 @@ impl Announcer {
                         tracing::info!("the store is back, all keys are up to date");
                     }
                     backoff = INITIAL_BACKOFF;
-                    if settled {
-                        self.until_renewal()
-                    } else {
-                        INITIAL_BACKOFF
-                    }
+                    if settled { self.until_renewal() } else { INITIAL_BACKOFF }
                 }
                 Err(StoreUnavailable(error)) => {
                     if !std::mem::replace(&mut is_unreachable, true) {
@@ -351,10 +347,7 @@ impl Announcer {
     fn until_renewal(&self) -> Duration {
         let since = self.renewed.map(|renewed| renewed.elapsed());
         since.map_or(Duration::ZERO, |since| {
-            aligned_delay(
-                self.refresh_interval().saturating_sub(since),
-                self.refresh_interval(),
-            )
+            aligned_delay(self.refresh_interval().saturating_sub(since), self.refresh_interval())
         })
     }
 
@@ -371,8 +364,7 @@ impl Announcer {
         let build_keys = |container: &Registration| {
             let container = std::slice::from_ref(container);
             let plain = self.layouts.contains(&RegistryLayout::Plain);
-            let plain =
-                plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
+            let plain = plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
             let mut own = own_keys(container, &self.layouts, host_settings);
             if leases {
                 own.extend(instance_documents(container, host_settings));
@@ -450,8 +442,7 @@ impl Announcer {
         let index = self.resync_directory(&self.prefix.clone()).await?;
         // The index is 0 if we lack permission to read the directory.
         let next = (index > 0).then_some(index + 1);
-        self.events =
-            Some(ResumableWatch::new(&self.store, &self.prefix, true, next).streaming(RELIST_INTERVAL));
+        self.events = Some(ResumableWatch::new(&self.store, &self.prefix, true, next).streaming(RELIST_INTERVAL));
         if self.known.leases {
             self.write_mode = WriteMode::Transactions;
             self.renewed = Some(Instant::now());
@@ -494,9 +485,7 @@ impl Announcer {
 
     /// Logs a successful write and updates the bookkeeping.
     fn record_write(&mut self, write: &Write) {
-        let Write {
-            key, to, container, ..
-        } = write;
+        let Write { key, to, container, .. } = write;
         // Do not log renewals, or instance documents, which repeat the same information.
         let should_log = write.from != write.to && !key.contains("/_");
         match (to, container) {

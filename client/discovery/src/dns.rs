@@ -73,9 +73,7 @@ impl ServiceNames for ContainerResolver {
             .inspect(|services| answer_query(services, question, &context));
         match reply {
             QueryOutcome::Answer(answer) => ServiceAnswer::Message(answer),
-            QueryOutcome::ResolveHosts(names) => {
-                ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names)))
-            }
+            QueryOutcome::ResolveHosts(names) => ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names))),
             QueryOutcome::Forward | QueryOutcome::Ignore => ServiceAnswer::Unknown,
         }
     }
@@ -93,9 +91,7 @@ impl DnsListeners {
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let ports = self.ports.iter();
-        ports
-            .filter_map(|(datagrams, _)| datagrams.local_addr().ok())
-            .collect()
+        ports.filter_map(|(datagrams, _)| datagrams.local_addr().ok()).collect()
     }
 
     /// Whether there are no listeners.
@@ -105,12 +101,7 @@ impl DnsListeners {
 
     /// Starts serving the registrations under `prefix` (none without a store). Requires a Tokio runtime. With
     /// `for_containers`, they are loaded immediately instead of on the first query.
-    pub fn serve(
-        self,
-        store: Option<EtcdClient>,
-        prefix: &str,
-        for_containers: bool,
-    ) -> anyhow::Result<DnsServer> {
+    pub fn serve(self, store: Option<EtcdClient>, prefix: &str, for_containers: bool) -> anyhow::Result<DnsServer> {
         let services = SharedServices::new(&services_directory(prefix));
         let mut server = DnsServer {
             names: None,
@@ -150,16 +141,10 @@ impl DnsListeners {
             }
             let datagrams = UdpServer::serve(datagrams, Arc::clone(&shared_server));
             server.datagrams.push(datagrams.context("--listen-dns")?);
-            server
-                .tasks
-                .spawn(tcp::serve(connections, Arc::clone(&shared_server)));
+            server.tasks.spawn(tcp::serve(connections, Arc::clone(&shared_server)));
         }
         server.server = Some(shared_server);
-        server.names = Some(ContainerResolver {
-            zone,
-            services,
-            hosts,
-        });
+        server.names = Some(ContainerResolver { zone, services, hosts });
         Ok(server)
     }
 }

@@ -88,10 +88,7 @@ impl ServiceEndpoint {
 }
 
 /// Parses the instance documents among these keys.
-pub fn documents<'a>(
-    directory: &str,
-    entries: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> Vec<Instance> {
+pub fn documents<'a>(directory: &str, entries: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<Instance> {
     let below = format!("{directory}/{INSTANCES_DIR}/");
     let documents = entries.into_iter().filter(|(key, _)| key.starts_with(&below));
     documents.map(|(_, document)| Instance::new(document)).collect()
@@ -175,9 +172,7 @@ impl<'a> EndpointOwners<'a> {
     /// Whether more instance documents are needed to detect shadowed addresses. Documents are stored by
     /// service name, so none exist under a container's name.
     pub fn needs_more_documents(&self, endpoints: &[ServiceEndpoint]) -> bool {
-        let mut unknown = endpoints
-            .iter()
-            .filter(|endpoint| self.owner_of(endpoint).is_none());
+        let mut unknown = endpoints.iter().filter(|endpoint| self.owner_of(endpoint).is_none());
         unknown.any(|endpoint| {
             let address = endpoint.address.parse::<SocketAddr>();
             matches!(address, Ok(SocketAddr::V4(found)) if is_host_local(*found.ip()))
@@ -297,8 +292,7 @@ mod tests {
 
     #[test]
     fn instance_documents_are_sanitized() {
-        let document =
-            r#"{"name":"a\nb","tags":["x","\u0000y"],"ports":[{"port":80,"address":"h:80"}],"new":1}"#;
+        let document = r#"{"name":"a\nb","tags":["x","\u0000y"],"ports":[{"port":80,"address":"h:80"}],"new":1}"#;
         let instance = Instance::new(document);
         assert_eq!(
             (instance.name.as_str(), instance.tags.join(" ")),

@@ -220,9 +220,7 @@ pub async fn list(store: &EtcdClient, key: &str) -> Result<(KeyValueMap, u64), F
             collect_values(response.event.node, &mut files);
             Ok((files, response.index))
         }
-        Err(failures) => not_found_index(&failures)
-            .map(|index| (files, index))
-            .ok_or(failures),
+        Err(failures) => not_found_index(&failures).map(|index| (files, index)).ok_or(failures),
     }
 }
 

@@ -31,11 +31,9 @@ pub fn own_network() -> &'static str {
     OWN.get_or_init(|| {
         let kernel = std::fs::read_to_string(BOOT_ID_PATH).ok();
         let namespace = std::fs::metadata(NETNS_PATH).ok();
-        kernel
-            .zip(namespace)
-            .map_or_else(String::new, |(kernel, namespace)| {
-                format!("{}:{}", kernel.trim(), namespace.ino())
-            })
+        kernel.zip(namespace).map_or_else(String::new, |(kernel, namespace)| {
+            format!("{}:{}", kernel.trim(), namespace.ino())
+        })
     })
 }
 
@@ -59,8 +57,7 @@ pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachab
 
 /// Whether an address belongs to this host or to one of its container bridges.
 pub fn is_host_local(address: Ipv4Addr) -> bool {
-    routes_to(&[address])
-        .is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
+    routes_to(&[address]).is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
 }
 
 fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
@@ -99,10 +96,7 @@ mod tests {
             assert_eq!(classify_route(route, network, own), wanted, "{route:?} {network}");
         }
         let address = [Ipv4Addr::new(192, 0, 2, 1)];
-        assert_eq!(
-            bridge_reachability(own_network(), &address),
-            [Reachability::Reachable]
-        );
+        assert_eq!(bridge_reachability(own_network(), &address), [Reachability::Reachable]);
         assert_eq!(bridge_reachability("", &address), [Reachability::Reachable]);
         assert_ne!(
             bridge_reachability("b:1", &[Ipv4Addr::LOCALHOST]),

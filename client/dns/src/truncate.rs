@@ -37,11 +37,7 @@ pub fn encode_within_limit(mut message: Message, max_size: usize, is_tcp: bool) 
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(u16::try_from(max_size.checked_sub(edns_len)?).ok()?);
     message.emit(&mut encoder).ok()?;
-    let count = bytes
-        .get(ANCOUNT_RANGE)?
-        .try_into()
-        .map(u16::from_be_bytes)
-        .ok()?;
+    let count = bytes.get(ANCOUNT_RANGE)?.try_into().map(u16::from_be_bytes).ok()?;
     message.answers.truncate(usize::from(count));
     message.edns = edns;
     message.metadata.truncation = !is_tcp;
@@ -100,11 +96,7 @@ mod tests {
             let found = Message::from_vec(&bytes).expect("a message");
             assert_eq!(found.metadata.message_type, MessageType::Response);
             assert_eq!(found.edns.is_some(), edns);
-            let found = (
-                found.metadata.truncation,
-                found.answers.len(),
-                found.additionals.len(),
-            );
+            let found = (found.metadata.truncation, found.answers.len(), found.additionals.len());
             assert_eq!(found, wanted, "{count} in {max_size}");
         }
         assert_eq!(encode_within_limit(message(3, false), 20, false), None);

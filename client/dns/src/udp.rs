@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::libc;
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, RecvMsg, SockaddrStorage, recvmsg, sendmsg, setsockopt,
-    sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, RecvMsg, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
 };
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -101,12 +100,7 @@ impl PacketInfo {
 ///
 /// # Errors
 /// If `sendmsg` fails.
-pub fn send_from(
-    socket: &impl AsRawFd,
-    bytes: &[u8],
-    from: Option<IpAddr>,
-    to: SocketAddr,
-) -> io::Result<()> {
+pub fn send_from(socket: &impl AsRawFd, bytes: &[u8], from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
     let source = from.map(PacketInfo::new);
     let source: Vec<ControlMessage<'_>> = source.iter().map(PacketInfo::message).collect();
     let (bytes, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
@@ -160,11 +154,9 @@ impl DropCounter {
     /// The kernel's counter wraps around, and a slow thread may pass an outdated value.
     fn count(&self, total: u32) -> u64 {
         let is_newer = |before: u32| (1..=u32::MAX / 2).contains(&total.wrapping_sub(before));
-        let before = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
-                is_newer(before).then_some(total)
-            });
+        let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+            is_newer(before).then_some(total)
+        });
         before.map_or(0, |before| u64::from(total.wrapping_sub(before)))
     }
 }
@@ -199,12 +191,8 @@ impl UdpResponder {
         let recv = || {
             let mut cmsg_buffer = recv_cmsg_buffer();
             let mut slices = [IoSliceMut::new(buffer)];
-            let datagram = recvmsg::<SockaddrStorage>(
-                socket,
-                &mut slices,
-                Some(&mut cmsg_buffer),
-                MsgFlags::MSG_DONTWAIT,
-            )?;
+            let datagram =
+                recvmsg::<SockaddrStorage>(socket, &mut slices, Some(&mut cmsg_buffer), MsgFlags::MSG_DONTWAIT)?;
             let address = datagram.address.as_ref().and_then(socket_address);
             let peer = UdpPeer {
                 address: address.ok_or(io::ErrorKind::InvalidData)?,

@@ -98,13 +98,8 @@ impl Status {
 
     /// Parses the status from response trailers; `Ok` if the call succeeded.
     fn from_headers(headers: &HeaderMap) -> Result<(), Self> {
-        let code = headers
-            .get(STATUS)
-            .and_then(|code| code.to_str().ok()?.parse().ok());
-        let message = headers
-            .get(MESSAGE)
-            .map(HeaderValue::as_bytes)
-            .unwrap_or_default();
+        let code = headers.get(STATUS).and_then(|code| code.to_str().ok()?.parse().ok());
+        let message = headers.get(MESSAGE).map(HeaderValue::as_bytes).unwrap_or_default();
         match code {
             Some(0) => Ok(()),
             Some(code) => Err(Self(RpcStatus {
@@ -216,10 +211,7 @@ where
             if let Some(message) = self.take()? {
                 let message = M::decode(message);
                 return Ok(Some(message.map_err(|error| {
-                    Status::new(
-                        Code::InvalidArgument,
-                        format!("a message cannot be read: {error}"),
-                    )
+                    Status::new(Code::InvalidArgument, format!("a message cannot be read: {error}"))
                 })?));
             }
             if !self.read().await? {

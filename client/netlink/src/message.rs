@@ -112,9 +112,7 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage
             sequence: read_u32(bytes, 8)?,
             payload: bytes.get(HEADER_LEN..length)?,
         };
-        bytes = bytes
-            .get(length.next_multiple_of(ALIGNMENT)..)
-            .unwrap_or_default();
+        bytes = bytes.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
         Some(message)
     })
 }
@@ -125,9 +123,7 @@ pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
         let length = usize::from(read_u16(bytes, 0)?);
         let kind = read_u16(bytes, 2)? & TYPE_MASK;
         let payload = bytes.get(ATTRIBUTE_HEADER_LEN..length)?;
-        bytes = bytes
-            .get(length.next_multiple_of(ALIGNMENT)..)
-            .unwrap_or_default();
+        bytes = bytes.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
         Some((kind, payload))
     })
 }
@@ -141,10 +137,7 @@ pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
 
 /// Reads a NUL-terminated string.
 pub fn text(payload: &[u8]) -> String {
-    let end = payload
-        .iter()
-        .position(|byte| *byte == 0)
-        .unwrap_or(payload.len());
+    let end = payload.iter().position(|byte| *byte == 0).unwrap_or(payload.len());
     String::from_utf8_lossy(&payload[..end]).into_owned()
 }
 

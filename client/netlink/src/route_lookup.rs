@@ -90,11 +90,7 @@ fn parse_route(reply: &Reply) -> Option<(RouteKind, u32)> {
     if reply.kind != RTM_NEWROUTE {
         return None;
     }
-    let (length, protocol, kind) = (
-        *reply.payload.get(1)?,
-        *reply.payload.get(5)?,
-        *reply.payload.get(7)?,
-    );
+    let (length, protocol, kind) = (*reply.payload.get(1)?, *reply.payload.get(5)?, *reply.payload.get(7)?);
     let parts = reply.payload.get(12..)?;
     let interface = attribute(parts, RTA_OIF).and_then(|interface| read_u32(interface, 0));
     let route = if kind == RTN_LOCAL {

@@ -99,11 +99,7 @@ pub async fn relay_bidirectional(
 
 /// Copies one direction until EOF, then shuts down the writer. A broken pipe is not an error: the receiver
 /// may have sent an error response, which the other direction must still deliver.
-async fn copy_one_way(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
-    mut on_copied: impl FnMut(u64),
-) -> io::Result<()> {
+async fn copy_one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut on_copied: impl FnMut(u64)) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER);
     loop {
         let length = from.read_buf(&mut buffer).await?;
@@ -127,12 +123,7 @@ async fn copy_one_way(
 }
 
 /// Accepts connections and relays them to this address until `stopped` completes, then closes them.
-pub(crate) async fn relay(
-    listener: TcpListener,
-    to: SocketAddr,
-    slots: &SlotPool,
-    stopped: impl Future<Output = ()>,
-) {
+pub(crate) async fn relay(listener: TcpListener, to: SocketAddr, slots: &SlotPool, stopped: impl Future<Output = ()>) {
     let handle = |client| async move {
         if let Err(error) = relay_one(client, to).await {
             tracing::debug!(%to, %error, "a relayed connection ended");
@@ -168,8 +159,7 @@ mod tests {
             listener.local_addr().expect("an address"),
         );
         let (stop, stopped) = oneshot::channel::<()>();
-        let task =
-            tokio::spawn(async move { relay(listener, to, &slots, async { drop(stopped.await) }).await });
+        let task = tokio::spawn(async move { relay(listener, to, &slots, async { drop(stopped.await) }).await });
         (upstream, at, stop, task)
     }
 

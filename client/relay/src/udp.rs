@@ -97,8 +97,7 @@ pub async fn relay_datagrams<S: DatagramService>(
                 };
                 let client = Client {
                     upstream: Arc::clone(&upstream),
-                    response_task: response_tasks
-                        .spawn(return_path.relay_responses(Arc::clone(&service), lease)),
+                    response_task: response_tasks.spawn(return_path.relay_responses(Arc::clone(&service), lease)),
                     last_activity,
                     slot,
                 };
@@ -241,10 +240,7 @@ mod tests {
             let mut buffer = [0; 16];
             client.send(payload).await.expect("sent");
             let (length, from) = self.upstream.recv_from(&mut buffer).await.expect("received");
-            self.upstream
-                .send_to(&buffer[..length], from)
-                .await
-                .expect("answered");
+            self.upstream.send_to(&buffer[..length], from).await.expect("answered");
             let length = client.recv(&mut buffer).await.expect("received");
             assert_eq!(&buffer[..length], payload);
             from

@@ -19,8 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use berth_wire::docker::{
-    ContainerInspect, ContainerSummary, CreateRequest, CreateResponse, ErrorBody, SystemInfo, VersionInfo,
-    WaitResponse,
+    ContainerInspect, ContainerSummary, CreateRequest, CreateResponse, ErrorBody, SystemInfo, VersionInfo, WaitResponse,
 };
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
@@ -152,11 +151,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// Connection or API errors; 404 if the image does not exist, 409 if the name is in use.
-    pub async fn create(
-        &self,
-        name: Option<&str>,
-        request: &CreateRequest,
-    ) -> Result<CreateResponse, SdkError> {
+    pub async fn create(&self, name: Option<&str>, request: &CreateRequest) -> Result<CreateResponse, SdkError> {
         let mut query = Query::new();
         query.optional("name", name);
         let body = to_json(request)?;
@@ -184,12 +179,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
-    pub async fn stop_by(
-        &self,
-        container: &str,
-        signal: Option<&str>,
-        grace: Option<i64>,
-    ) -> Result<(), SdkError> {
+    pub async fn stop_by(&self, container: &str, signal: Option<&str>, grace: Option<i64>) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.optional("signal", signal);
         query.optional("t", grace);
@@ -208,12 +198,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
-    pub async fn restart_by(
-        &self,
-        container: &str,
-        signal: Option<&str>,
-        grace: Option<i64>,
-    ) -> Result<(), SdkError> {
+    pub async fn restart_by(&self, container: &str, signal: Option<&str>, grace: Option<i64>) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.optional("signal", signal);
         query.optional("t", grace);
@@ -364,9 +349,7 @@ impl EngineClient {
         query.optional("since", options.since.as_deref());
         query.optional("until", options.until.as_deref());
         let path = query.append_to(&format!("{API}/events"));
-        self.stream(Call::new(Method::GET, path))
-            .await
-            .map(LineStream::new)
+        self.stream(Call::new(Method::GET, path)).await.map(LineStream::new)
     }
 
     /// Sends a request whose body is an archive.
@@ -401,9 +384,7 @@ impl EngineClient {
     {
         let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE);
         let upload = tokio::spawn(upload(archive, sender));
-        let reply = self
-            .stream(call.stream("application/x-tar", body.boxed_unsync()))
-            .await;
+        let reply = self.stream(call.stream("application/x-tar", body.boxed_unsync())).await;
         if reply.is_err()
             && let Ok(Err(error)) = upload.await
         {

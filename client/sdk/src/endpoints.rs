@@ -60,11 +60,8 @@ impl Endpoint {
         if rest.contains(['/', '?', '#', '@', ' ']) {
             return Err(invalid("only a host and a port are allowed"));
         }
-        let (host, port) =
-            split_port(rest).ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
-        let port = port
-            .or(default_port)
-            .ok_or_else(|| invalid("the port is missing"))?;
+        let (host, port) = split_port(rest).ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
+        let port = port.or(default_port).ok_or_else(|| invalid("the port is missing"))?;
         if host.is_empty() {
             return Err(invalid("the host is missing"));
         }

@@ -150,11 +150,9 @@ impl SdkError {
             Self::Store { status, .. } | Self::Engine { status, .. } | Self::Unexpected { status, .. } => {
                 *status >= 500
             }
-            Self::Endpoint(_)
-            | Self::TlsFiles(_)
-            | Self::TooLong { .. }
-            | Self::Unsendable { .. }
-            | Self::Input(_) => false,
+            Self::Endpoint(_) | Self::TlsFiles(_) | Self::TooLong { .. } | Self::Unsendable { .. } | Self::Input(_) => {
+                false
+            }
         }
     }
 

@@ -48,11 +48,7 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// Characters to percent-encode in a query string or form.
-const FORM_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
+const FORM_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 const JSON_TYPE: &str = "application/json";
@@ -226,10 +222,7 @@ impl EtcdClient {
 
     /// Calls `observer` before each request with its method, URL and form body.
     #[must_use]
-    pub fn with_observer(
-        mut self,
-        observer: impl Fn(&Method, &str, Option<&str>) + Send + Sync + 'static,
-    ) -> Self {
+    pub fn with_observer(mut self, observer: impl Fn(&Method, &str, Option<&str>) + Send + Sync + 'static) -> Self {
         self.observer = Some(Observer(Arc::new(observer)));
         self
     }
@@ -245,11 +238,7 @@ impl EtcdClient {
     #[must_use]
     pub fn keeping_connections_for(mut self, idle_timeout: Duration) -> Self {
         let members = self.members.iter().cloned();
-        self.members = Arc::new(
-            members
-                .map(|member| member.keeping_connections(idle_timeout))
-                .collect(),
-        );
+        self.members = Arc::new(members.map(|member| member.keeping_connections(idle_timeout)).collect());
         self
     }
 
@@ -349,13 +338,7 @@ impl EtcdClient {
         self.exchange(&method, path, form).await
     }
 
-    async fn keys(
-        &self,
-        method: Method,
-        key: &str,
-        query: &Query,
-        form: Option<Query>,
-    ) -> Result<KeyAnswer, SdkError> {
+    async fn keys(&self, method: Method, key: &str, query: &Query, form: Option<Query>) -> Result<KeyAnswer, SdkError> {
         let path = path("/v2/keys", key, query);
         let reply = self.exchange(&method, &path, form.map(|form| form.text)).await?;
         self.parse_key_response(&reply)
@@ -391,8 +374,7 @@ impl EtcdClient {
 
     /// Builds the error for a response that is not valid for the API.
     fn unexpected(&self, reply: &Answer) -> SdkError {
-        self.member(self.preferred.load(Ordering::Relaxed))
-            .unexpected(reply)
+        self.member(self.preferred.load(Ordering::Relaxed)).unexpected(reply)
     }
 
     fn member(&self, at: usize) -> &Transport {
@@ -405,9 +387,7 @@ impl EtcdClient {
             path,
             body: form.as_deref().map(|form| (FORM_TYPE, form)),
         };
-        self.send_with_failover(&outgoing)
-            .await
-            .map_err(Failures::into_error)
+        self.send_with_failover(&outgoing).await.map_err(Failures::into_error)
     }
 
     /// Tries each member in order, starting with the one that responded last.

@@ -23,8 +23,8 @@ pub use docker::{
 pub use endpoints::{Endpoint, EndpointError, parse_endpoints};
 pub use error::SdkError;
 pub use etcd::{
-    BackupStream, DeleteOptions, EtcdClient, EventStream, Failures, GetOptions, KeyAnswer, KeysCall,
-    MembersError, SetOptions, V3Error, V3Stream, WatchOptions, key_path, query_of,
+    BackupStream, DeleteOptions, EtcdClient, EventStream, Failures, GetOptions, KeyAnswer, KeysCall, MembersError,
+    SetOptions, V3Error, V3Stream, WatchOptions, key_path, query_of,
 };
 pub use local::{Packing, Unpack};
 pub use streams::{ArchiveStream, Attached, AttachedInput, FrameStream, LineStream};

@@ -138,10 +138,7 @@ impl LineStream {
 
     /// Sets the maximum line length in bytes.
     pub(crate) fn with_max_line_bytes(self, max_line_bytes: usize) -> Self {
-        Self {
-            max_line_bytes,
-            ..self
-        }
+        Self { max_line_bytes, ..self }
     }
 
     /// The next non-empty line, without its newline; `None` at the end of the stream.

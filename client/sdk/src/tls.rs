@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_tls::{
-    CaServerVerifier, FileError, InsecureVerifier, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS,
-    provider, system_ca_bundle,
+    CaServerVerifier, FileError, InsecureVerifier, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS, provider,
+    system_ca_bundle,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -230,12 +230,7 @@ pub(crate) async fn connect(
         None => ClientTls::system_default()?,
     };
     let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsProblem::Host(host.to_owned()))?;
-    match timeout(
-        HANDSHAKE_TIMEOUT,
-        TlsConnector::from(tls.config).connect(name, socket),
-    )
-    .await
-    {
+    match timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(tls.config).connect(name, socket)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(inner) => classify_error(inner, host).unwrap_or(TlsProblem::Other(error)),
@@ -308,10 +303,7 @@ const CLIENT_CERT_ALERTS: [(AlertDescription, &str); 7] = [
     (AlertDescription::CertificateRevoked, "revoked"),
     (AlertDescription::CertificateExpired, "expired, or not valid yet"),
     (AlertDescription::CertificateUnknown, "not let in"),
-    (
-        AlertDescription::UnknownCA,
-        "signed by no authority that it trusts",
-    ),
+    (AlertDescription::UnknownCA, "signed by no authority that it trusts"),
     (AlertDescription::AccessDenied, "access denied"),
 ];
 
@@ -326,10 +318,7 @@ fn classify_alert(alert: AlertDescription) -> Option<TlsProblem> {
     }
 }
 
-fn load_trusted_cas(
-    ca_file: Option<&Path>,
-    provider: Arc<CryptoProvider>,
-) -> Result<TrustedCas, TlsFilesError> {
+fn load_trusted_cas(ca_file: Option<&Path>, provider: Arc<CryptoProvider>) -> Result<TrustedCas, TlsFilesError> {
     if let Some(path) = ca_file {
         let pem = Pem::read(path)?;
         let trusted = TrustedCas::new(pem.certificates()?, provider);
@@ -337,8 +326,5 @@ fn load_trusted_cas(
     }
     let path = system_ca_bundle().ok_or(TlsFilesError::NoAuthorities)?;
     // Tolerate legacy certificates in the system CA bundle.
-    Ok(TrustedCas::from_parsable(
-        Pem::read(&path)?.certificates()?,
-        provider,
-    ))
+    Ok(TrustedCas::from_parsable(Pem::read(&path)?.certificates()?, provider))
 }

@@ -208,10 +208,7 @@ impl Transport {
         let limit = call.limit;
         let mut request = self.request(call)?;
         if let Some(mut connection) = pool.take().await {
-            match self
-                .with_timeout(limit, connection.try_send_request(request))
-                .await?
-            {
+            match self.with_timeout(limit, connection.try_send_request(request)).await? {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut failed) => match failed.take_message() {
                     // The request was never sent, so it is safe to retry.
@@ -282,11 +279,7 @@ impl Transport {
     }
 
     /// Waits for the response headers, with an optional timeout.
-    async fn with_timeout<A>(
-        &self,
-        limit: Option<Duration>,
-        reply: impl Future<Output = A>,
-    ) -> Result<A, SdkError> {
+    async fn with_timeout<A>(&self, limit: Option<Duration>, reply: impl Future<Output = A>) -> Result<A, SdkError> {
         let Some(limit) = limit else {
             return Ok(reply.await);
         };
@@ -319,9 +312,7 @@ impl Transport {
     /// Reads the whole response body.
     pub(crate) async fn collect(&self, response: Response<Incoming>) -> Result<Answer, SdkError> {
         let (parts, body) = response.into_parts();
-        let body = http_body_util::Limited::new(body, MAX_RESPONSE_BYTES)
-            .collect()
-            .await;
+        let body = http_body_util::Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|source| {
             if source.is::<http_body_util::LengthLimitError>() {
                 SdkError::TooLong {

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use berth_sdk::{
-    AttachStreams, Endpoint, EngineClient, EtcdClient, GetOptions, ImportOptions, LogsOptions, SdkError,
-    SetOptions, WaitCondition, WatchOptions,
+    AttachStreams, Endpoint, EngineClient, EtcdClient, GetOptions, ImportOptions, LogsOptions, SdkError, SetOptions,
+    WaitCondition, WatchOptions,
 };
 use berth_wire::docker::{Stream, encode_frame};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -39,9 +39,7 @@ async fn request(stream: &mut BufReader<TcpStream>) -> String {
         );
     }
     let lower = headers.to_lowercase();
-    let length = lower
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: "));
+    let length = lower.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = Vec::new();
     if let Some(length) = length {
         body.resize(length.parse().expect("a number"), 0);
@@ -74,8 +72,7 @@ fn http_response(status: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-const HELLO: &str =
-    r#"{"action":"get","node":{"key":"/m","value":"Hello","modifiedIndex":4,"createdIndex":4}}"#;
+const HELLO: &str = r#"{"action":"get","node":{"key":"/m","value":"Hello","modifiedIndex":4,"createdIndex":4}}"#;
 
 #[tokio::test]
 async fn a_value_is_read_and_written() {
@@ -110,10 +107,7 @@ async fn store_error_has_error_code() {
     let body = r#"{"errorCode":100,"message":"Key not found","cause":"/nope","index":3}"#;
     let (address, _served) = server(vec![http_response("404 Not Found", body)]).await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
-    let error = client
-        .get("/nope", GetOptions::default())
-        .await
-        .expect_err("an error");
+    let error = client.get("/nope", GetOptions::default()).await.expect_err("an error");
     assert_eq!(error.store_code(), Some(100));
     assert_eq!(error.to_string(), "100: Key not found (/nope) [3]");
 }
@@ -207,10 +201,7 @@ async fn import_uploads_archive_and_reports_errors() {
         changes: vec!["CMD a b".to_owned()],
         message: None,
     };
-    let id = engine(address)
-        .import(&b"archive"[..], &options)
-        .await
-        .expect("an id");
+    let id = engine(address).import(&b"archive"[..], &options).await.expect("an id");
     assert_eq!(id, "sha256:12");
     let error = engine(address).import(&b"x"[..], &ImportOptions::default()).await;
     assert_eq!(error.expect_err("a failure").to_string(), "no tar");
@@ -278,10 +269,7 @@ async fn attach_reads_output_after_stdin_is_closed() {
         stdout: true,
         stderr: true,
     };
-    let mut attached = engine(address)
-        .attach("web", streams, None)
-        .await
-        .expect("an attach");
+    let mut attached = engine(address).attach("web", streams, None).await.expect("an attach");
     let mut input = attached.take_input().expect("the input");
     input.write_all(b"piped").await.expect("a write");
     input.shutdown().await.expect("a half close");

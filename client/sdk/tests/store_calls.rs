@@ -25,10 +25,7 @@ async fn server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, Join
             requests.push(text);
             let length = body.len();
             let reply = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}");
-            stream
-                .write_all(reply.as_bytes())
-                .await
-                .expect("a written response");
+            stream.write_all(reply.as_bytes()).await.expect("a written response");
         }
         requests
     });
@@ -59,9 +56,7 @@ async fn request_has_credentials_and_is_passed_to_observer() {
             let line = format!("{method} {url} {}", form.unwrap_or_default());
             recorder.lock().expect("a list").push(line);
         });
-    let call = KeysCall::put("/a b")
-        .query("prevExist", false)
-        .form("value", "x y");
+    let call = KeysCall::put("/a b").query("prevExist", false).form("value", "x y");
     let reply = client.send(&call).await.expect("a response");
     assert_eq!(reply.event.node.modified_index, 7);
     let wanted = format!("PUT http://{address}/v2/keys/a%20b?prevExist=false value=x+y");
@@ -116,27 +111,19 @@ async fn unavailable_member_is_not_tried_first_again() {
 
 #[tokio::test]
 async fn members_and_member_errors_are_parsed() {
-    let list =
-        r#"{"members":[{"id":"a1","name":"one","peerURLs":["http://p:1"],"clientURLs":["http://c:1"]}]}"#;
+    let list = r#"{"members":[{"id":"a1","name":"one","peerURLs":["http://p:1"],"clientURLs":["http://c:1"]}]}"#;
     let error_body = r#"{"message":"No such member: zz"}"#;
     let (address, served) = server(vec![("200 OK", list), ("404 Not Found", error_body)]).await;
     let client = client(&[address]);
     let members = client.members().await.expect("members");
-    assert_eq!(
-        (members.len(), members[0].client_urls[0].as_str()),
-        (1, "http://c:1")
-    );
+    assert_eq!((members.len(), members[0].client_urls[0].as_str()), (1, "http://c:1"));
     let refused = client.remove_member("z/z").await.expect_err("an error");
     assert!(
         matches!(&refused, MembersError::Refused { status: 404, message } if message.contains("zz")),
         "{refused}"
     );
     let requests = served.await.expect("requests");
-    assert!(
-        requests[1].starts_with("DELETE /v2/members/z%2Fz "),
-        "{}",
-        requests[1]
-    );
+    assert!(requests[1].starts_with("DELETE /v2/members/z%2Fz "), "{}", requests[1]);
 }
 
 #[tokio::test]

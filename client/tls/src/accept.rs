@@ -55,10 +55,7 @@ pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, TlsAcceptError>
 ///
 /// # Errors
 /// If the handshake fails.
-pub async fn accept_tls(
-    socket: TcpStream,
-    config: Arc<ServerConfig>,
-) -> Result<TlsStream<TcpStream>, TlsAcceptError> {
+pub async fn accept_tls(socket: TcpStream, config: Arc<ServerConfig>) -> Result<TlsStream<TcpStream>, TlsAcceptError> {
     match TlsAcceptor::from(config).accept(socket).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, socket)) => {

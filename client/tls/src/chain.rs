@@ -6,9 +6,7 @@
 //! constraints) are rejected.
 
 use rustls::{CertificateError, Error};
-use rustls_pki_types::{
-    CertificateDer, CertificateRevocationListDer, SignatureVerificationAlgorithm, UnixTime,
-};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, SignatureVerificationAlgorithm, UnixTime};
 use webpki::RawPublicKeyEntity;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{ExtendedKeyUsage, ParsedExtension};
@@ -62,11 +60,7 @@ pub(crate) fn check(
     let mut search = ChainSearch {
         trust,
         roots: trust.roots.iter().filter_map(parse).collect(),
-        intermediates: intermediates
-            .iter()
-            .take(MAX_INTERMEDIATES)
-            .filter_map(parse)
-            .collect(),
+        intermediates: intermediates.iter().take(MAX_INTERMEDIATES).filter_map(parse).collect(),
         purpose,
         now: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
         signatures: 0,
@@ -165,14 +159,11 @@ impl ChainSearch<'_> {
         trusted: bool,
     ) -> Result<(), CertificateError> {
         self.check_certificate(issuer)?;
-        let constraints = issuer
-            .basic_constraints()
-            .map_err(|_| CertificateError::BadEncoding)?;
+        let constraints = issuer.basic_constraints().map_err(|_| CertificateError::BadEncoding)?;
         let is_ca = match constraints {
             Some(constraints) => {
                 let max_depth = constraints.value.path_len_constraint;
-                let fits = max_depth
-                    .is_none_or(|max_depth| depth <= usize::try_from(max_depth).unwrap_or(usize::MAX));
+                let fits = max_depth.is_none_or(|max_depth| depth <= usize::try_from(max_depth).unwrap_or(usize::MAX));
                 constraints.value.ca && fits
             }
             // Certificates before X.509 v3 have no basic constraints, so they count as CAs only if they are

@@ -10,23 +10,17 @@ use p521::pkcs8::DecodePrivateKey as _;
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use rustls_pki_types::{
-    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
-    SubjectPublicKeyInfoDer, alg_id,
+    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
+    alg_id,
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 /// Signature algorithms that `ring` does not support.
-pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] = &[
-    &P521_SHA512,
-    &P521_SHA384,
-    &P521_SHA256,
-    &P384_SHA512,
-    &P256_SHA512,
-];
+pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] =
+    &[&P521_SHA512, &P521_SHA384, &P521_SHA256, &P384_SHA512, &P256_SHA512];
 
 /// The ECDSA algorithms with SHA-512. P-521 comes first because TLS 1.3 uses only the first entry.
-pub(crate) const WITH_SHA512: &[&dyn SignatureVerificationAlgorithm] =
-    &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
+pub(crate) const WITH_SHA512: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
 static P521_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA512, sha512, p521);
 static P521_SHA384: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA384, sha384, p521);

@@ -86,10 +86,7 @@ impl Watcher {
     fn check(&mut self) {
         // Ignore errors: the code that loads the certificate for use reports them.
         let certificates = Pem::read(&self.file).and_then(|pem| pem.certificates());
-        let expiry = certificates
-            .ok()
-            .and_then(|all| earliest_expiry(&all))
-            .unwrap_or(0);
+        let expiry = certificates.ok().and_then(|all| earliest_expiry(&all)).unwrap_or(0);
         self.seconds.store(expiry, Ordering::Relaxed);
         // A clock before 1970 is harmless here.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -20,14 +20,7 @@ pub struct Stamp(Option<(u64, u64, i64, i64)>);
 pub fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok();
-        Stamp(metadata.map(|metadata| {
-            (
-                metadata.ino(),
-                metadata.size(),
-                metadata.mtime(),
-                metadata.mtime_nsec(),
-            )
-        }))
+        Stamp(metadata.map(|metadata| (metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())))
     };
     files.iter().map(stamp).collect()
 }
@@ -147,10 +140,7 @@ mod tests {
             );
             assert_eq!(*value.get(), wanted);
             tokio::time::sleep(CHECK_INTERVAL).await;
-            assert!(
-                value.reload_if_changed(read).is_none(),
-                "{text}: nothing has changed"
-            );
+            assert!(value.reload_if_changed(read).is_none(), "{text}: nothing has changed");
         }
     }
 }

@@ -32,11 +32,7 @@ impl UnauthenticatedConnections {
     /// Adds a new connection.
     pub fn admit(&mut self, address: IpAddr) -> PendingAuth {
         self.open.retain(|(_, sender)| !sender.is_closed());
-        let same_address = self
-            .open
-            .iter()
-            .enumerate()
-            .filter(|(_, (other, _))| *other == address);
+        let same_address = self.open.iter().enumerate().filter(|(_, (other, _))| *other == address);
         if let Some((oldest, _)) = same_address.rev().nth(self.per_address - 1) {
             self.open.remove(oldest);
         } else if self.open.len() >= self.total {

@@ -9,12 +9,9 @@ use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, RootCertStore,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, RootCertStore, SignatureScheme,
 };
-use rustls_pki_types::{
-    CertificateDer, CertificateRevocationListDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
-};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use webpki::RawPublicKeyEntity;
 
 use crate::chain::{self, CertPurpose, TrustConfig};
@@ -35,10 +32,7 @@ impl TrustedCas {
     ///
     /// # Errors
     /// If any certificate is invalid.
-    pub fn new(
-        certificates: Vec<CertificateDer<'static>>,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<TrustedCas, Error> {
+    pub fn new(certificates: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> Result<TrustedCas, Error> {
         for certificate in &certificates {
             RootCertStore::empty().add(certificate.clone())?;
         }
@@ -47,10 +41,7 @@ impl TrustedCas {
 
     /// Trusts the certificates that can be parsed and skips the rest, since system bundles contain legacy ones.
     #[must_use]
-    pub fn from_parsable(
-        certificates: Vec<CertificateDer<'static>>,
-        provider: Arc<CryptoProvider>,
-    ) -> TrustedCas {
+    pub fn from_parsable(certificates: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> TrustedCas {
         let read = |certificate: CertificateDer<'static>| {
             let validity = parse(&certificate)?.validity().clone();
             let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
@@ -70,10 +61,7 @@ impl TrustedCas {
     ///
     /// # Errors
     /// If any CRL is invalid.
-    pub fn with_crls(
-        mut self,
-        revoked: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<TrustedCas, Error> {
+    pub fn with_crls(mut self, revoked: Vec<CertificateRevocationListDer<'static>>) -> Result<TrustedCas, Error> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.certificates.iter().cloned());
         let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
@@ -142,11 +130,7 @@ impl TrustedCas {
             other,
             Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet)
         );
-        Err(if unknown && is_validity_error {
-            other
-        } else {
-            reason
-        })
+        Err(if unknown && is_validity_error { other } else { reason })
     }
 }
 
@@ -200,9 +184,7 @@ impl CaClientVerifier {
     }
 
     fn webpki_verifier(&self, now: UnixTime) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        let TrustedCas {
-            provider, revoked, ..
-        } = &*self.cas;
+        let TrustedCas { provider, revoked, .. } = &*self.cas;
         self.current.get(&self.cas, now, |roots| {
             let builder = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
             builder
@@ -225,11 +207,7 @@ impl ClientCertVerifier for CaClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let primary = self.webpki_verifier(now);
-        let primary = primary.and_then(|primary| {
-            primary
-                .verify_client_cert(end_entity, intermediates, now)
-                .map(drop)
-        });
+        let primary = primary.and_then(|primary| primary.verify_client_cert(end_entity, intermediates, now).map(drop));
         self.cas
             .verify_with_fallback(primary, end_entity, intermediates, CertPurpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
@@ -276,9 +254,7 @@ impl CaServerVerifier {
     }
 
     fn webpki_verifier(&self, now: UnixTime) -> Result<Arc<WebPkiServerVerifier>, Error> {
-        let TrustedCas {
-            provider, revoked, ..
-        } = &*self.cas;
+        let TrustedCas { provider, revoked, .. } = &*self.cas;
         self.current.get(&self.cas, now, |roots| {
             let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
             builder
@@ -410,10 +386,9 @@ fn check_tls12_signature(
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
     let key = key_of(end_entity)?;
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
-    let valid = algorithms.iter().any(|algorithm| {
-        key.verify_signature(*algorithm, message, signed.signature())
-            .is_ok()
-    });
+    let valid = algorithms
+        .iter()
+        .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
     if valid {
         Ok(HandshakeSignatureValid::assertion())
     } else {

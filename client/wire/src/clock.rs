@@ -17,10 +17,7 @@ pub fn render(nanos: i64) -> String {
         return NEVER.to_owned();
     }
     let fixed = render_fixed(nanos);
-    let digits = fixed
-        .trim_end_matches('Z')
-        .trim_end_matches('0')
-        .trim_end_matches('.');
+    let digits = fixed.trim_end_matches('Z').trim_end_matches('0').trim_end_matches('.');
     format!("{digits}Z")
 }
 
@@ -53,8 +50,7 @@ pub fn render_zulu(nanos: i64, micro: bool) -> String {
 /// Formats as a traditional syslog timestamp in UTC: `Jan  2 15:04:05`.
 #[must_use]
 pub fn render_stamp(nanos: i64) -> String {
-    let time =
-        OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos)).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let month = time.month().to_string();
     let month = month.get(..3).unwrap_or_default();
     let (hour, minute, second) = time.to_hms();
@@ -147,16 +143,7 @@ mod tests {
         assert_eq!(parse_since("2026-11-23T01+01:00", now), day);
         assert_eq!(parse_since("2026-11-23T00:00z", now), day);
         assert_eq!(parse_since("0", now), Some(0));
-        for invalid in [
-            "",
-            "h",
-            "1x",
-            "1h2",
-            "99999999999999999999h",
-            "é",
-            "1é",
-            "yesterday",
-        ] {
+        for invalid in ["", "h", "1x", "1h2", "99999999999999999999h", "é", "1é", "yesterday"] {
             assert_eq!(parse_since(invalid, now), None, "{invalid}");
         }
     }
@@ -166,10 +153,7 @@ mod tests {
         assert_eq!(parse_moment("12"), Some(12 * NANOS_PER_SECOND));
         assert_eq!(parse_moment("12.5"), Some(12 * NANOS_PER_SECOND + 500_000_000));
         assert_eq!(parse_moment("12.000000001"), Some(12 * NANOS_PER_SECOND + 1));
-        assert_eq!(
-            parse_moment("2026-11-23T21:33:38.5Z"),
-            Some(1_795_469_618_500_000_000)
-        );
+        assert_eq!(parse_moment("2026-11-23T21:33:38.5Z"), Some(1_795_469_618_500_000_000));
         assert_eq!(parse_moment("soon"), None);
         assert_eq!(parse_moment("1.0000000001"), None);
         assert_eq!(parse_moment("99999999999999999999"), None);

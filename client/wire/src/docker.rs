@@ -47,9 +47,9 @@ mod system;
 mod volume;
 
 pub use container::{
-    ContainerConfig, ContainerInspect, ContainerState, ContainerSummary, CreateRequest, CreateResponse,
-    GraphDriver, HealthConfig, HealthLogEntry, HealthState, HostNetworkMode, MountPoint, PortSummary,
-    PruneContainersResponse, SummaryNetworkSettings, WaitError, WaitResponse,
+    ContainerConfig, ContainerInspect, ContainerState, ContainerSummary, CreateRequest, CreateResponse, GraphDriver,
+    HealthConfig, HealthLogEntry, HealthState, HostNetworkMode, MountPoint, PortSummary, PruneContainersResponse,
+    SummaryNetworkSettings, WaitError, WaitResponse,
 };
 pub use disk::{
     DiskCache, DiskUsage, DiskVolume, DiskVolumeUsage, PruneBuildResponse, PruneImagesResponse, TopResponse,
@@ -60,31 +60,27 @@ pub use frames::{
     Frame, FrameDecoder, FrameError, MAX_FRAME_PAYLOAD, Stream, encode_frame, frame_header, whole_frames,
 };
 pub use host::{
-    BindOptions, DeviceMapping, DeviceRequest, HostConfig, LogConfig, Mount, PortBinding, PortMap,
-    RestartPolicy, ThrottleDevice, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions, WeightDevice,
+    BindOptions, DeviceMapping, DeviceRequest, HostConfig, LogConfig, Mount, PortBinding, PortMap, RestartPolicy,
+    ThrottleDevice, TmpfsOptions, Ulimit, VolumeDriver, VolumeOptions, WeightDevice,
 };
 pub use image::{
-    ImageConfig, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, RootFs,
-    SearchResult,
+    ImageConfig, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, RootFs, SearchResult,
 };
 pub use keys::{DetachKeys, DetachKeysError};
 pub use network::{
-    EndpointIpam, EndpointSettings, IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate,
-    NetworkCreated, NetworkDisconnect, NetworkIpam, NetworkReference, NetworkResource, NetworkSettings,
-    NetworkingConfig, PruneNetworksResponse,
+    EndpointIpam, EndpointSettings, IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated,
+    NetworkDisconnect, NetworkIpam, NetworkReference, NetworkResource, NetworkSettings, NetworkingConfig,
+    PruneNetworksResponse,
 };
 pub use stats::{
-    BlkioEntry, BlkioStats, ContainerStats, CpuStats, CpuUsage, MemoryStats, NetworkStats, PidsStats,
-    StorageStats, ThrottlingData,
+    BlkioEntry, BlkioStats, ContainerStats, CpuStats, CpuUsage, MemoryStats, NetworkStats, PidsStats, StorageStats,
+    ThrottlingData,
 };
 pub use system::{
     ErrorBody, EventActor, EventMessage, IdResponse, LoginResponse, Plugins, ProgressDetail, ProgressError,
-    ProgressMessage, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo,
-    VersionPlatform,
+    ProgressMessage, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
-pub use volume::{
-    FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeList, VolumeResource, VolumeUsage,
-};
+pub use volume::{FileChange, PathStat, PruneVolumesResponse, VolumeCreate, VolumeList, VolumeResource, VolumeUsage};
 
 /// The value type of a `PathSet`. Serializes as `{}` and ignores its input when deserializing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

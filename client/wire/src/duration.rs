@@ -29,10 +29,7 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
         let (number, after) = rest.split_at(end);
         let (unit, unit_nanos) = UNITS.iter().find(|(unit, _)| after.starts_with(unit))?;
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.len() + fraction.len() == 0
-            || whole.len().max(fraction.len()) > MAX_DIGITS
-            || fraction.contains('.')
-        {
+        if whole.len() + fraction.len() == 0 || whole.len().max(fraction.len()) > MAX_DIGITS || fraction.contains('.') {
             return None;
         }
         let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);

@@ -191,10 +191,7 @@ pub struct KeyPermissions {
     pub write: Option<Vec<String>>,
 }
 
-#[allow(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature that serde asks for"
-)]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -219,13 +216,9 @@ mod tests {
     fn an_error_is_read_with_and_without_a_cause() {
         let text = r#"{"errorCode":100,"message":"Key not found","cause":"/foo","index":6}"#;
         let error: ErrorBody = serde_json::from_str(text).expect("an error");
-        assert_eq!(
-            (error.error_code, error.cause.as_str(), error.index),
-            (100, "/foo", 6)
-        );
+        assert_eq!((error.error_code, error.cause.as_str(), error.index), (100, "/foo", 6));
         assert_eq!(serde_json::to_string(&error).expect("json"), text);
-        let bare: ErrorBody =
-            serde_json::from_str(r#"{"errorCode":300,"message":"m","index":0}"#).expect("an error");
+        let bare: ErrorBody = serde_json::from_str(r#"{"errorCode":300,"message":"m","index":0}"#).expect("an error");
         assert!(bare.cause.is_empty());
     }
 }

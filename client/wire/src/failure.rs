@@ -8,11 +8,7 @@ use std::sync::OnceLock;
 static DISK_FULL_HOOK: OnceLock<fn() -> Option<String>> = OnceLock::new();
 
 /// Substrings of the kernel's and Berth's disk-full messages.
-const DISK_FULL_MESSAGES: [&str; 3] = [
-    "o space left on device",
-    "no room on the disk",
-    "the disk is full",
-];
+const DISK_FULL_MESSAGES: [&str; 3] = ["o space left on device", "no room on the disk", "the disk is full"];
 
 /// Installs the hook that [`explained`] calls for disk-full errors.
 pub fn explain_full_disks(hook: fn() -> Option<String>) {
@@ -53,9 +49,7 @@ fn os_error_message(error: &io::Error) -> String {
     let Some(number) = error.raw_os_error() else {
         return text;
     };
-    let plain = text
-        .strip_suffix(&format!(" (os error {number})"))
-        .unwrap_or(&text);
+    let plain = text.strip_suffix(&format!(" (os error {number})")).unwrap_or(&text);
     let mut chars = plain.chars();
     let first = chars.next().map(|c| c.to_ascii_lowercase());
     first.into_iter().chain(chars).collect()
@@ -87,10 +81,7 @@ mod tests {
     fn error_chain_normalizes_os_errors() {
         let full = || io::Error::from_raw_os_error(28);
         assert_eq!(chain(&full()), "no space left on device");
-        assert_eq!(
-            chain(&Outer(full())),
-            "the log cannot grow: no space left on device"
-        );
+        assert_eq!(chain(&Outer(full())), "the log cannot grow: no space left on device");
         let own = io::Error::other("Berth's own");
         assert_eq!(chain(&Outer(own)), "the log cannot grow: Berth's own");
         // The explanation for a disk-full error is appended only once.

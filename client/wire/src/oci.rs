@@ -119,10 +119,7 @@ impl Index {
 pub fn is_digest(text: &str) -> bool {
     const DIGITS: usize = 64;
     let digits = text.strip_prefix("sha256:").unwrap_or_default();
-    digits.len() == DIGITS
-        && digits
-            .bytes()
-            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    digits.len() == DIGITS && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]
@@ -137,26 +134,21 @@ mod tests {
         .unwrap();
         assert_eq!(manifest.config.size, 1);
         assert!(manifest.layers.is_empty());
-        let index: Index =
-            serde_json::from_str(r#"{"manifests":[{"digest":"d","platform":{"os":"linux"}}]}"#).unwrap();
+        let index: Index = serde_json::from_str(r#"{"manifests":[{"digest":"d","platform":{"os":"linux"}}]}"#).unwrap();
         assert_eq!(index.manifests[0].platform.as_ref().unwrap().os, "linux");
     }
 
     #[test]
     fn manifest_without_platform_is_the_fallback() {
-        let index = |manifests: &str| -> Index {
-            serde_json::from_str(&format!(r#"{{"manifests":[{manifests}]}}"#)).unwrap()
-        };
+        let index =
+            |manifests: &str| -> Index { serde_json::from_str(&format!(r#"{{"manifests":[{manifests}]}}"#)).unwrap() };
         let found = |index: &Index| index.for_platform("amd64").map(|found| found.digest.clone());
         let arm = r#"{"digest":"arm","platform":{"os":"linux","architecture":"arm64"}}"#;
         let any = r#"{"digest":"any"},{"digest":"empty","platform":{"os":"","architecture":""}}"#;
         let own = r#"{"digest":"own","platform":{"os":"linux","architecture":"amd64"}}"#;
         assert_eq!(found(&index(arm)), None);
         assert_eq!(found(&index(&format!("{arm},{any}"))).as_deref(), Some("any"));
-        assert_eq!(
-            found(&index(&format!("{any},{arm},{own}"))).as_deref(),
-            Some("own")
-        );
+        assert_eq!(found(&index(&format!("{any},{arm},{own}"))).as_deref(), Some("own"));
     }
 
     #[test]

@@ -66,11 +66,7 @@ impl Page {
         let name = "berth_certificate_end_seconds";
         for (at, (port, seconds)) in expiries.into_iter().enumerate() {
             if at == 0 {
-                self.head(
-                    "gauge",
-                    name,
-                    "Expiry time of a port's certificate, in Unix seconds.",
-                );
+                self.head("gauge", name, "Expiry time of a port's certificate, in Unix seconds.");
             }
             self.sample(name, &[("port", port)], seconds);
         }
@@ -96,12 +92,7 @@ mod tests {
 
     #[test]
     fn seconds_have_no_trailing_zeros() {
-        for (micros, text) in [
-            (0, "0"),
-            (1_000, "0.001"),
-            (8_192_000, "8.192"),
-            (30_000_000, "30"),
-        ] {
+        for (micros, text) in [(0, "0"), (1_000, "0.001"), (8_192_000, "8.192"), (30_000_000, "30")] {
             assert_eq!(seconds(micros), text);
         }
     }

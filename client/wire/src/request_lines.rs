@@ -88,9 +88,7 @@ impl RequestLines {
         match (self.state, line.is_empty()) {
             // Some clients send an extra blank line between requests.
             (ParseState::RequestLine, true) => {}
-            (ParseState::RequestLine, false) => {
-                (self.state, self.next) = (ParseState::Header, ParseState::RequestLine)
-            }
+            (ParseState::RequestLine, false) => (self.state, self.next) = (ParseState::Header, ParseState::RequestLine),
             (_, true) => self.state = self.next,
             (_, false) => self.field(line),
         }
@@ -159,15 +157,9 @@ mod tests {
         let expected = "GET /images/json?filters={%22a%22:[%22%3Cb%3E%22]} HTTP/1.1\r\nX: \"\r\n\r\n";
         assert_eq!(escaped(filter), expected);
         assert_eq!(escaped("GET /a#é HTTP/1.1\r\n"), "GET /a%23%C3%A9 HTTP/1.1\r\n");
-        let body = format!(
-            "POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n{filter}",
-            filter.len()
-        );
+        let body = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n{filter}", filter.len());
         assert_eq!(escaped(&body), body);
-        assert_eq!(
-            escaped(&format!("{body}\r\n{filter}")),
-            format!("{body}\r\n{expected}")
-        );
+        assert_eq!(escaped(&format!("{body}\r\n{filter}")), format!("{body}\r\n{expected}"));
         for header in ["Transfer-Encoding: chunked", "Upgrade: tcp", "Content-Length: x"] {
             let text = format!("POST / HTTP/1.1\r\n{header}\r\n\r\n{filter}");
             assert_eq!(escaped(&text), text);
@@ -178,10 +170,7 @@ mod tests {
     fn empty_4xx_responses_get_a_body() {
         let empty = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nDate: x\r\n\r\n";
         let text = String::from_utf8(with_words(empty).expect("an empty 4xx response")).expect("text");
-        assert!(
-            text.ends_with("Connection: close\r\n\r\n400 Bad Request"),
-            "{text}"
-        );
+        assert!(text.ends_with("Connection: close\r\n\r\n400 Bad Request"), "{text}");
         assert_eq!(
             with_words(b"HTTP/1.1 404 Not Found\r\nContent-Length: 10\r\n\r\n"),
             None

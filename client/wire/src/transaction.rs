@@ -148,10 +148,7 @@ mod tests {
             (r#"{"writes":[{"action":"set","key":"/k","valve":"v"}]}"#, "valve"),
             (r#"{"writes":[{"action":"put","key":"/k"}]}"#, "put"),
             (r#"{"writes":[{"key":"/k"}]}"#, "action"),
-            (
-                r#"{"writes":[{"action":"delete","key":"/k","lease":"/l"}]}"#,
-                "lease",
-            ),
+            (r#"{"writes":[{"action":"delete","key":"/k","lease":"/l"}]}"#, "lease"),
             (r#"{"writes":[],"condition":[]}"#, "condition"),
             (r#"{"conditions":[]}"#, "writes"),
         ] {

@@ -32,10 +32,7 @@ pub(crate) struct SessionCaller {
 
 impl SessionCaller {
     pub(crate) fn new(sender: SendRequest<OutBody>, stall_timeout: StallPolicy) -> Self {
-        Self {
-            sender,
-            stall_timeout,
-        }
+        Self { sender, stall_timeout }
     }
 
     /// Makes a unary call.
@@ -48,12 +45,7 @@ impl SessionCaller {
         call.send(request).await?;
         call.close_send();
         let response = call.receive().await?;
-        response.ok_or_else(|| {
-            Status::new(
-                Code::Unavailable,
-                format!("{method}: the client sent no response"),
-            )
-        })
+        response.ok_or_else(|| Status::new(Code::Unavailable, format!("{method}: the client sent no response")))
     }
 
     /// Opens a bidirectional streaming call.

@@ -42,11 +42,7 @@ pub(crate) struct FileSelection {
 
 fn open(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
     let mut metadata = HeaderMap::new();
-    add_metadata(
-        &mut metadata,
-        "dir-name",
-        std::slice::from_ref(&selection.directory),
-    );
+    add_metadata(&mut metadata, "dir-name", std::slice::from_ref(&selection.directory));
     add_metadata(
         &mut metadata,
         "followpaths",
@@ -68,9 +64,7 @@ pub(crate) async fn small_files(
     while let Some(received) = files.next().await? {
         match received {
             TransferItem::Entry(stat) => {
-                last = String::from_utf8_lossy(&stat.path)
-                    .trim_start_matches('/')
-                    .to_owned();
+                last = String::from_utf8_lossy(&stat.path).trim_start_matches('/').to_owned();
                 if stat.is_file() {
                     texts.insert(last.clone(), Vec::new());
                 } else if stat.is_link() {
@@ -132,9 +126,7 @@ impl Read for IncomingArchive {
 async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Result<(), Status> {
     if let Err(status) = &result {
         // If the reader is gone, it reports its own error.
-        let _ = sender
-            .send(Err(io::Error::other(status.message().to_owned())))
-            .await;
+        let _ = sender.send(Err(io::Error::other(status.message().to_owned()))).await;
     }
     result
 }
@@ -158,9 +150,7 @@ pub(crate) async fn send_files(
         let mut archive = Archive::default();
         let mut count = 0;
         let selection = directories.iter();
-        for directory in
-            selection.filter(|one| one.selection.paths.as_ref().is_none_or(|paths| !paths.is_empty()))
-        {
+        for directory in selection.filter(|one| one.selection.paths.as_ref().is_none_or(|paths| !paths.is_empty())) {
             let mut files = open(&directory.caller, &directory.selection);
             while let Some(received) = files.next().await? {
                 let chunk = match received {

@@ -44,10 +44,7 @@ fn unsupported(feature: &str) -> Status {
 }
 
 fn invalid_value(name: &str, value: &str) -> Status {
-    Status::new(
-        Code::InvalidArgument,
-        format!("{name}: {value} is not a valid value"),
-    )
+    Status::new(Code::InvalidArgument, format!("{name}: {value} is not a valid value"))
 }
 
 /// Parses the frontend options for an image tagged `names`. An unknown option is rejected by name. `inputs`
@@ -92,9 +89,7 @@ pub(crate) fn parse_options(
             "image-resolve-mode" => request.pull = value == "pull",
             "force-network-mode" => request.host_config.network_mode.clone_from(value),
             "cgroup-parent" => request.host_config.cgroup_parent.clone_from(value),
-            "shm-size" => {
-                request.host_config.shm_size = value.parse().map_err(|_| invalid_value(name, value))?
-            }
+            "shm-size" => request.host_config.shm_size = value.parse().map_err(|_| invalid_value(name, value))?,
             "add-hosts" => request.host_config.extra_hosts = Some(parse_extra_hosts(value)),
             "ulimit" => add_ulimits(&mut request.host_config, value)?,
             "platform" => check_platform(value)?,
@@ -131,10 +126,7 @@ fn named_context(
     }
     let source = if let Some(image) = value.strip_prefix("docker-image://") {
         NamedContext::Image(image.to_owned())
-    } else if let Some(image) = value
-        .strip_prefix(INPUT_PREFIX)
-        .and_then(|input| inputs.get(input))
-    {
+    } else if let Some(image) = value.strip_prefix(INPUT_PREFIX).and_then(|input| inputs.get(input)) {
         NamedContext::Image(image.clone())
     } else if value.starts_with(LOCAL_PREFIX) {
         NamedContext::Folder(directory.to_owned())
@@ -159,9 +151,7 @@ fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(
 /// Converts comma-separated `name=address` pairs to the engine's `name:address` format.
 fn parse_extra_hosts(text: &str) -> Vec<String> {
     let hosts = text.split(',').filter(|host| !host.is_empty());
-    hosts
-        .map(|host| host.trim_matches('"').replacen('=', ":", 1))
-        .collect()
+    hosts.map(|host| host.trim_matches('"').replacen('=', ":", 1)).collect()
 }
 
 /// Parses comma-separated ulimits of the form `name=soft:hard`.
@@ -202,8 +192,7 @@ fn check_platform(platform: &str) -> Result<(), Status> {
 /// Parses a `.dockerignore` into the exclude patterns that clients expect. `name` is the file name, for errors.
 pub(crate) fn parse_dockerignore(name: &str, text: &[u8]) -> Result<Vec<String>, Status> {
     let text = decode_text(text);
-    IgnoreRules::parse(&text)
-        .map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
+    IgnoreRules::parse(&text).map_err(|error| Status::new(Code::InvalidArgument, format!("{name}: {error}")))?;
     let lines = text.trim_start_matches('\u{feff}').lines();
     let lines = lines.filter(|line| !line.starts_with('#'));
     Ok(lines.filter_map(|line| normalize_pattern(line.trim())).collect())
@@ -288,9 +277,7 @@ mod tests {
         let hosts = request.host_config.extra_hosts.unwrap();
         assert_eq!(hosts, ["a:10.0.0.1", "b:::1"]);
         let limits = request.host_config.ulimits.unwrap();
-        let limits = limits
-            .iter()
-            .map(|limit| (limit.name.as_str(), limit.soft, limit.hard));
+        let limits = limits.iter().map(|limit| (limit.name.as_str(), limit.soft, limit.hard));
         assert_eq!(Vec::from_iter(limits), [("nofile", 10, 20), ("core", 0, 0)]);
     }
 

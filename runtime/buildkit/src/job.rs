@@ -8,8 +8,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use berth_engine::{
-    BuildRequest, BuildRequirements, Credentials, NAMED_CONTEXTS_DIR, Reference, RemoveImageOptions,
-    decode_text, login_key,
+    BuildRequest, BuildRequirements, Credentials, NAMED_CONTEXTS_DIR, Reference, RemoveImageOptions, decode_text,
+    login_key,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -91,11 +91,7 @@ impl SolveOptions {
         for exporter in exporters {
             match exporter.kind.as_str() {
                 "moby" | "image" | "docker" => {
-                    let given = exporter
-                        .attributes
-                        .get("name")
-                        .map(String::as_str)
-                        .unwrap_or_default();
+                    let given = exporter.attributes.get("name").map(String::as_str).unwrap_or_default();
                     let given = given.split(',').filter(|name| !name.is_empty());
                     names.extend(given.map(ToOwned::to_owned));
                 }
@@ -165,12 +161,7 @@ impl Job {
     }
 
     /// Builds an image from a Dockerfile and returns its ID.
-    pub(crate) async fn build(
-        &self,
-        shared: &Shared,
-        session: &str,
-        spec: BuildSpec,
-    ) -> Result<String, Status> {
+    pub(crate) async fn build(&self, shared: &Shared, session: &str, spec: BuildSpec) -> Result<String, Status> {
         let caller = shared.sessions.find(session).await?;
         let mut directories = directories(shared, &caller, &spec).await?;
         let definition = match spec.sessions.get("dockerfile") {
@@ -183,9 +174,7 @@ impl Job {
         if let [context, ..] = directories.as_mut_slice()
             && upload.is_none()
         {
-            context.selection.exclude = self
-                .load_definition(&definition, &context.caller, &mut request)
-                .await?;
+            context.selection.exclude = self.load_definition(&definition, &context.caller, &mut request).await?;
             let needs = request.requirements();
             let source = Source::of(&request);
             let needs = needs.map_err(|error| source.status(&error.into()))?;
@@ -247,22 +236,13 @@ impl Job {
 
     /// Asks the client for credentials for the registries of `images`. If that fails, e.g. because its
     /// credential helper is missing, the build continues anonymously: most images are public.
-    async fn credentials(
-        &self,
-        caller: &SessionCaller,
-        images: BTreeSet<String>,
-    ) -> BTreeMap<String, Credentials> {
+    async fn credentials(&self, caller: &SessionCaller, images: BTreeSet<String>) -> BTreeMap<String, Credentials> {
         let images = images.iter().filter_map(|image| Reference::parse(image).ok());
-        let hosts: BTreeSet<String> = images
-            .map(|image| login_key(image.registry()).to_owned())
-            .collect();
+        let hosts: BTreeSet<String> = images.map(|image| login_key(image.registry()).to_owned()).collect();
         let mut found = BTreeMap::new();
         for host in hosts {
             let request = CredentialsRequest { host: host.clone() };
-            match caller
-                .unary::<CredentialsResponse>(CREDENTIALS_URL, &request)
-                .await
-            {
+            match caller.unary::<CredentialsResponse>(CREDENTIALS_URL, &request).await {
                 Ok(response) if !response.secret.is_empty() => {
                     let credentials = Credentials {
                         username: response.username,
@@ -336,11 +316,7 @@ async fn fetch_ignore_patterns(caller: &SessionCaller, directory: &str) -> Resul
 }
 
 /// The build's directories: the main context first, then the named contexts.
-async fn directories(
-    shared: &Shared,
-    caller: &SessionCaller,
-    spec: &BuildSpec,
-) -> Result<Vec<Directory>, Status> {
+async fn directories(shared: &Shared, caller: &SessionCaller, spec: &BuildSpec) -> Result<Vec<Directory>, Status> {
     let own = [(String::new(), CONTEXT.to_owned())];
     let additional = spec.context_dirs.iter();
     let additional =
@@ -368,11 +344,7 @@ async fn directories(
 }
 
 /// The context files that the build needs, or `None` if unknown, e.g. because a base image may have `ONBUILD` triggers.
-async fn required_files(
-    shared: &Shared,
-    request: &BuildRequest,
-    needs: &BuildRequirements,
-) -> Option<Vec<String>> {
+async fn required_files(shared: &Shared, request: &BuildRequest, needs: &BuildRequirements) -> Option<Vec<String>> {
     let files = needs
         .files
         .as_ref()
@@ -388,11 +360,7 @@ async fn required_files(
 }
 
 /// The images that must be pulled from a registry.
-async fn images_to_pull(
-    shared: &Shared,
-    request: &BuildRequest,
-    images: BTreeSet<String>,
-) -> BTreeSet<String> {
+async fn images_to_pull(shared: &Shared, request: &BuildRequest, images: BTreeSet<String>) -> BTreeSet<String> {
     let mut missing = BTreeSet::new();
     for image in images {
         match shared.engine.images().find(&image).await {

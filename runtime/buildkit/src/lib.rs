@@ -120,10 +120,7 @@ impl BuildKit {
         let forwarding = async {
             let mut progress = job.progress.subscribe()?;
             while let Some(update) = progress.recv().await {
-                updates
-                    .send(BuildUpdate::Progress(update.encode_to_vec()))
-                    .await
-                    .ok()?;
+                updates.send(BuildUpdate::Progress(update.encode_to_vec())).await.ok()?;
             }
             Some(())
         };
@@ -137,11 +134,7 @@ impl BuildKit {
     }
 
     /// Registers a client's session connection under `id` and drives it until it closes.
-    pub async fn run_session(
-        &self,
-        id: String,
-        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) {
+    pub async fn run_session(&self, id: String, connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         self.0.sessions.run(id, connection).await;
     }
 }

@@ -175,11 +175,7 @@ async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), S
 }
 
 /// Waits until the client requests file `id`. Clients request every file, roughly in the order listed.
-async fn wait_for_request(
-    stream: &mut StreamingCall,
-    requested: &mut BTreeSet<u32>,
-    id: u32,
-) -> Result<(), Status> {
+async fn wait_for_request(stream: &mut StreamingCall, requested: &mut BTreeSet<u32>, id: u32) -> Result<(), Status> {
     while !requested.remove(&id) {
         match stream.receive::<Packet>().await? {
             Some(packet) if packet.kind == REQUEST => drop(requested.insert(packet.id)),
@@ -239,9 +235,7 @@ fn send_contents(file: &mut impl Read, sender: &mpsc::Sender<ArchiveItem>) -> io
     }
 }
 
-async fn join_archive_tasks(
-    (writing, reading): (WriterTask, ReaderTask),
-) -> Result<OwnedSemaphorePermit, Status> {
+async fn join_archive_tasks((writing, reading): (WriterTask, ReaderTask)) -> Result<OwnedSemaphorePermit, Status> {
     join_writer(writing).await?;
     let permit = reading
         .await

@@ -55,10 +55,7 @@ impl Progress {
     }
 
     pub(crate) fn has_subscriber(&self) -> bool {
-        self.reader
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_none()
+        self.reader.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
     /// Closes the progress stream.
@@ -67,10 +64,7 @@ impl Progress {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.sender
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_none()
+        self.sender.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
     async fn send(&self, update: StatusResponse) {

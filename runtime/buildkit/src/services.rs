@@ -13,8 +13,8 @@ use crate::frontend::{self, FRONTEND, architecture};
 use crate::job::{Job, SolveOptions};
 use crate::proto::Empty;
 use crate::proto::control::{
-    BuildkitVersion, Definition, DiskUsageResponse, InfoResponse, ListWorkersResponse, Platform,
-    PruneRequest, SolveRequest, SolveResponse, StatusRequest, StatusResponse, UsageRecord, WorkerRecord,
+    BuildkitVersion, Definition, DiskUsageResponse, InfoResponse, ListWorkersResponse, Platform, PruneRequest,
+    SolveRequest, SolveResponse, StatusRequest, StatusResponse, UsageRecord, WorkerRecord,
 };
 use crate::proto::gateway::{self, BuildResult, Capability, Made, PongResponse, Reference, ReturnRequest};
 use crate::proto::health::{HealthResponse, SERVING};
@@ -245,18 +245,14 @@ impl Connection {
         }
         let exported = image.into_iter().flat_map(|id| {
             // A newly built image has no manifest yet, so its ID serves as both digests.
-            ["containerimage.digest", "containerimage.config.digest"]
-                .map(|name| (name.to_owned(), id.clone()))
+            ["containerimage.digest", "containerimage.config.digest"].map(|name| (name.to_owned(), id.clone()))
         });
         Ok(SolveResponse {
             exported: exported.collect(),
         })
     }
 
-    fn status(
-        &self,
-        request: Result<StatusRequest, Status>,
-    ) -> Result<mpsc::Receiver<StatusResponse>, Status> {
+    fn status(&self, request: Result<StatusRequest, Status>) -> Result<mpsc::Receiver<StatusResponse>, Status> {
         let reference = request?.reference;
         let job = self.job(&reference)?;
         let updates = job.progress.subscribe();
@@ -273,13 +269,7 @@ impl Connection {
 
     /// Reports the build cache as a single record, because its entries depend on each other.
     async fn disk_usage(&self) -> Result<DiskUsageResponse, Status> {
-        let entries = self
-            .shared
-            .engine
-            .images()
-            .build_cache()
-            .await
-            .map_err(to_status)?;
+        let entries = self.shared.engine.images().build_cache().await.map_err(to_status)?;
         let record = UsageRecord {
             id: CACHE_RECORD_ID.to_owned(),
             size: entries.iter().map(|entry| entry.size).sum(),
@@ -291,10 +281,7 @@ impl Connection {
         })
     }
 
-    async fn prune(
-        &self,
-        request: Result<PruneRequest, Status>,
-    ) -> Result<mpsc::Receiver<UsageRecord>, Status> {
+    async fn prune(&self, request: Result<PruneRequest, Status>) -> Result<mpsc::Receiver<UsageRecord>, Status> {
         let request = request?;
         let is_filtered = request.filter.iter().any(|filter| !filter.is_empty());
         if is_filtered || request.keep_duration != 0 || request.keep_bytes != 0 {
@@ -348,10 +335,8 @@ impl Connection {
         }
         let plan = job.plan().await?;
         let built = async {
-            let spec =
-                frontend::parse_options(&request.options, &plan.names, &input_images(&request.inputs)?)?;
-            job.build(&self.shared, &plan.session, self.with_source(spec))
-                .await
+            let spec = frontend::parse_options(&request.options, &plan.names, &input_images(&request.inputs)?)?;
+            job.build(&self.shared, &plan.session, self.with_source(spec)).await
         };
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {

@@ -46,11 +46,7 @@ impl Sessions {
     }
 
     /// Registers a session and drives its connection until the client closes it.
-    pub(crate) async fn run(
-        &self,
-        id: String,
-        connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) {
+    pub(crate) async fn run(&self, id: String, connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         if id.is_empty() || id.len() > MAX_ID_LEN || self.open.borrow().len() >= MAX_SESSIONS {
             return tracing::warn!("BuildKit session rejected: invalid ID or too many sessions");
         }
@@ -64,8 +60,7 @@ impl Sessions {
             Err(error) => return tracing::debug!(%error, "BuildKit session handshake failed"),
         };
         let caller = SessionCaller::new(sender, self.idle_timeout.clone());
-        self.open
-            .send_modify(|open| drop(open.insert(id.clone(), caller)));
+        self.open.send_modify(|open| drop(open.insert(id.clone(), caller)));
         if let Err(error) = connection.await {
             tracing::debug!(%error, "BuildKit session connection failed");
         }
@@ -75,15 +70,8 @@ impl Sessions {
     /// Waits for session `id` and returns its RPC client.
     pub(crate) async fn find(&self, id: &str) -> Result<SessionCaller, Status> {
         let mut changes = self.open.subscribe();
-        let found = timeout(
-            SESSION_WAIT_TIMEOUT,
-            changes.wait_for(|open| open.contains_key(id)),
-        )
-        .await;
-        let caller = found
-            .ok()
-            .and_then(Result::ok)
-            .and_then(|open| open.get(id).cloned());
+        let found = timeout(SESSION_WAIT_TIMEOUT, changes.wait_for(|open| open.contains_key(id))).await;
+        let caller = found.ok().and_then(Result::ok).and_then(|open| open.get(id).cloned());
         caller.ok_or_else(|| Status::new(Code::NotFound, format!("no active session for {id}")))
     }
 }

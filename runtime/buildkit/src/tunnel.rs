@@ -16,11 +16,7 @@ use berth_grpc::MessageReader;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs the tunnelled session `id` until either side closes it.
-pub(crate) fn open(
-    shared: Arc<Shared>,
-    id: String,
-    mut messages: MessageReader<Incoming>,
-) -> mpsc::Receiver<Piece> {
+pub(crate) fn open(shared: Arc<Shared>, id: String, mut messages: MessageReader<Incoming>) -> mpsc::Receiver<Piece> {
     let (sender, chunks) = mpsc::channel(1);
     let (ours, theirs) = duplex(BUFFER_BYTES);
     let (mut from, mut to) = split(ours);

@@ -3,8 +3,7 @@
 use std::rc::Rc;
 
 use berth_scheduler::{
-    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, keys, move_order, rebalance, retire, submit,
-    withdraw,
+    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, keys, move_order, rebalance, retire, submit, withdraw,
 };
 use berth_wire::cluster::{Availability, HostSettings};
 use berth_wire::transaction::Write;
@@ -194,10 +193,7 @@ impl World {
     pub(crate) fn poll(&mut self, id: &str) {
         let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
         let (origin_host, waited) = (expectation.origin_host, self.now - expectation.since);
-        let created = state
-            .containers
-            .get(id)
-            .filter(|container| container.is_settled());
+        let created = state.containers.get(id).filter(|container| container.is_settled());
         if let Some(host) = created.and_then(|container| container.host()).map(host_index) {
             if self.is_up(host) && !self.expectations[id].is_stopped && self.start(host, id) {
                 self.record("starts", id);
@@ -225,8 +221,7 @@ impl World {
         let Some(host) = container.host().map(host_index) else {
             return;
         };
-        let is_unreachable =
-            !self.is_up(host) || host != origin_host && self.now < self.hosts[host].partitioned_until;
+        let is_unreachable = !self.is_up(host) || host != origin_host && self.now < self.hosts[host].partitioned_until;
         let removes = is_unreachable || self.chance(60);
         let expectation = self.expectation(&id);
         (expectation.must_run, expectation.is_stopped) = (false, true);

@@ -4,8 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::{
-    Agent, Container, ContainerStatus, Failure, Instance, ReconcileStep, RunState, may_run,
-    pinned_containers_on,
+    Agent, Container, ContainerStatus, Failure, Instance, ReconcileStep, RunState, may_run, pinned_containers_on,
 };
 
 use crate::network::{RequestOrigin, Response};
@@ -36,8 +35,7 @@ impl World {
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
             // An eviction is confirmed only after the announcer has deregistered the instance.
-            let is_confirmation =
-                matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
+            let is_confirmation = matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
             let is_early = (is_confirmation || matches!(step, ReconcileStep::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));
             !process.tasks.contains_key(id) && !is_early
@@ -101,18 +99,12 @@ impl World {
         let (container, Some(step)) = (&task.container, &task.step) else {
             return;
         };
-        let works =
-            self.now >= self.hosts[host].broken_until && !self.fails(self.scenario.step_failure_percent);
+        let works = self.now >= self.hosts[host].broken_until && !self.fails(self.scenario.step_failure_percent);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
             ReconcileStep::Write(_) | ReconcileStep::Release(_) | ReconcileStep::Confirm(_) => true,
             ReconcileStep::Fail(failure) => {
-                return drop(
-                    self.hosts[host]
-                        .local
-                        .failures
-                        .insert(id.to_owned(), failure.clone()),
-                );
+                return drop(self.hosts[host].local.failures.insert(id.to_owned(), failure.clone()));
             }
             ReconcileStep::Adopt => {
                 let instance = self.hosts[host].local.instances.get_mut(id);
@@ -142,10 +134,7 @@ impl World {
             .as_ref()
             .filter(|_| is_done && matches!(step, ReconcileStep::Start | ReconcileStep::Stop))
         {
-            self.hosts[host]
-                .local
-                .completed
-                .insert(id.to_owned(), placement.index);
+            self.hosts[host].local.completed.insert(id.to_owned(), placement.index);
         }
         let has_failed = !is_done && !matches!(step, ReconcileStep::Prefetch(_));
         if let Some(placement) = container.placement.as_ref().filter(|_| has_failed) {
@@ -182,11 +171,9 @@ impl World {
     }
 
     fn create(&mut self, host: usize, id: &str, container: &Container) -> bool {
-        let (Some(request), Some(placement), Some(expectation)) = (
-            &container.request,
-            &container.placement,
-            self.expectations.get(id),
-        ) else {
+        let (Some(request), Some(placement), Some(expectation)) =
+            (&container.request, &container.placement, self.expectations.get(id))
+        else {
             return false;
         };
         let observed = ContainerStatus {

@@ -27,10 +27,7 @@ impl World {
         if self.violation.is_some() {
             return;
         }
-        let containers = self
-            .expectations
-            .keys()
-            .try_for_each(|id| self.check_container(id));
+        let containers = self.expectations.keys().try_for_each(|id| self.check_container(id));
         let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host(host));
         self.record_check(containers.and(hosts));
     }
@@ -39,8 +36,7 @@ impl World {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let Some(container) = state.containers.get(id) else {
             require(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
-            let is_explained =
-                !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
+            let is_explained = !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
             return require(is_explained, 6, || format!("{id} is gone without a rejection"));
         };
         let group = group_of(state, id);
@@ -70,9 +66,7 @@ impl World {
         if state.is_lost(host) {
             let moves = expectation.restarts && container.run_state() == RunState::Running && !is_held;
             let is_explained = !waits.is_empty() && (!moves || waits.contains("no host fits"));
-            return require(is_explained, 8, || {
-                format!("{id} stays on the lost {host}: {waits:?}")
-            });
+            return require(is_explained, 8, || format!("{id} stays on the lost {host}: {waits:?}"));
         }
         require(is_split || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
         self.check_instance(id, container, host, is_split)
@@ -91,9 +85,7 @@ impl World {
             describe("is not created")
         })?;
         let runs = machine.running.contains(id);
-        require(runs || !self.expectations[id].must_run, 8, || {
-            describe("does not run")
-        })?;
+        require(runs || !self.expectations[id].must_run, 8, || describe("does not run"))?;
         require(runs == (container.run_state() == RunState::Running), 8, || {
             describe("has a wrong report")
         })?;
@@ -119,9 +111,8 @@ impl World {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();
         if machine.is_gone {
-            let is_void = |(host, _): &(String, String)| {
-                host == name && !state.hosts.contains_key(name) && state.is_lost(name)
-            };
+            let is_void =
+                |(host, _): &(String, String)| host == name && !state.hosts.contains_key(name) && state.is_lost(name);
             return require(!state.evictions.keys().any(is_void), 8, || {
                 format!("the removed {name} has evictions")
             });
@@ -129,27 +120,12 @@ impl World {
         let is_evicted = state.evictions.keys().any(|(host, _)| host == name);
         require(!is_evicted, 8, || format!("{name} still has an eviction"))?;
         let registered = self.keyspace.registered_by.get(name).into_iter().flatten();
-        machine
-            .local
-            .instances
-            .keys()
-            .chain(registered)
-            .try_for_each(|id| {
-                let placement = state
-                    .containers
-                    .get(id)
-                    .and_then(|entry| entry.placement.as_deref());
-                let generation = machine
-                    .local
-                    .instances
-                    .get(id)
-                    .map(|instance| instance.generation);
-                let is_placed = placement.is_some_and(|placement| {
-                    placement.host == name && Some(placement.generation) == generation
-                });
-                require(is_placed, 8, || {
-                    format!("{name} has a superseded instance of {id}")
-                })
-            })
+        machine.local.instances.keys().chain(registered).try_for_each(|id| {
+            let placement = state.containers.get(id).and_then(|entry| entry.placement.as_deref());
+            let generation = machine.local.instances.get(id).map(|instance| instance.generation);
+            let is_placed =
+                placement.is_some_and(|placement| placement.host == name && Some(placement.generation) == generation);
+            require(is_placed, 8, || format!("{name} has a superseded instance of {id}"))
+        })
     }
 }

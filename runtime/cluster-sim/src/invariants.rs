@@ -41,28 +41,17 @@ impl fmt::Display for Violation {
 pub(crate) type CheckResult = Result<(), (u8, String)>;
 
 pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> CheckResult {
-    if holds {
-        Ok(())
-    } else {
-        Err((invariant, description()))
-    }
+    if holds { Ok(()) } else { Err((invariant, description())) }
 }
 
 pub(crate) fn is_pinned(container: &Container) -> bool {
     let request = container.request.as_ref();
-    request.is_some_and(|request| {
-        request.requirements.bound.is_some() || request.reschedule == ReschedulePolicy::Never
-    })
+    request.is_some_and(|request| request.requirements.bound.is_some() || request.reschedule == ReschedulePolicy::Never)
 }
 
 /// A container's colocation group: itself and every created container that shares a resource with it, transitively.
 pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a Container)> {
-    let mut group: Vec<_> = state
-        .containers
-        .get(id)
-        .map(|entry| (id, entry))
-        .into_iter()
-        .collect();
+    let mut group: Vec<_> = state.containers.get(id).map(|entry| (id, entry)).into_iter().collect();
     let (mut ties, mut next) = (BTreeSet::new(), 0);
     while next < group.len() {
         for (id, entry) in &group[next..] {
@@ -151,8 +140,7 @@ impl World {
             .get(id)
             .filter(|entry| entry.run_state() != RunState::Created);
         let is_replaced = self.is_restored() && later.is_some();
-        if !is_evicted && !is_replaced || self.scenario.quorum_loss_only && !self.expectations[id].may_be_gone
-        {
+        if !is_evicted && !is_replaced || self.scenario.quorum_loss_only && !self.expectations[id].may_be_gone {
             self.record_violation(7, format!("h{host} stops {id} for no reason"));
         }
     }
@@ -175,9 +163,7 @@ impl World {
         let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
         let mut others = machine.running.iter().filter(|other| *other != id);
         let are_free = self.is_restored() || others.all(|other| ports(other).is_disjoint(ports(id)));
-        require(are_free, 3, || {
-            format!("h{host} starts {id}, whose port is in use")
-        })
+        require(are_free, 3, || format!("h{host} starts {id}, whose port is in use"))
     }
 
     pub(crate) fn check_applied(&mut self, message: &Message, before: &State, changed: &[String]) {
@@ -202,9 +188,7 @@ impl World {
             }
             match (before.containers.get(id), head.containers.get(id)) {
                 (Some(old), None) => self.on_removal(message, before, id, old),
-                (Some(old), Some(new))
-                    if old.host() != new.host() && message.purpose == RequestOrigin::Scheduler =>
-                {
+                (Some(old), Some(new)) if old.host() != new.host() && message.purpose == RequestOrigin::Scheduler => {
                     self.on_placement(message, before, id, new);
                 }
                 (_, Some(new)) => self.on_container_update(message, id, new),
@@ -236,9 +220,7 @@ impl World {
         let is_left = group
             .iter()
             .any(|(_, entry)| entry.host().is_some_and(|host| !before.hosts.contains_key(host)));
-        let is_own = old
-            .host()
-            .is_some_and(|host| self.hosts[host_index(host)].is_gone);
+        let is_own = old.host().is_some_and(|host| self.hosts[host_index(host)].is_gone);
         self.record_check(require(is_left && is_own, 7, || {
             format!("the scheduler removes {id}, whose host still exists")
         }));
@@ -273,17 +255,13 @@ impl World {
             self.record_check(require(!self.scenario.quorum_loss_only, 7, || {
                 format!("{id} moves for a lost quorum")
             }));
-            let is_gone = !before.is_lost(from)
-                || !before.registrations.contains_key(from)
-                || !message.view.is_lost(from);
+            let is_gone =
+                !before.is_lost(from) || !before.registrations.contains_key(from) || !message.view.is_lost(from);
             self.record_check(require(is_gone, 1, || {
                 format!("{id} leaves the lost {from}, whose announcer is still registered")
             }));
-            let has_cause =
-                new.is_claimed() || before.is_lost(from) || has_move_reason(&message.view, id, from);
-            self.record_check(require(has_cause, 5, || {
-                format!("{id} leaves {from} for no reason")
-            }));
+            let has_cause = new.is_claimed() || before.is_lost(from) || has_move_reason(&message.view, id, from);
+            self.record_check(require(has_cause, 5, || format!("{id} leaves {from} for no reason")));
         }
         self.inject_move_fault(host_index(from), host_index(to));
     }
@@ -296,16 +274,12 @@ impl World {
         require(instances.len() <= 1, 1, || {
             format!("{id} is registered as {instances:?}")
         })?;
-        let placement = state
-            .containers
-            .get(id)
-            .and_then(|entry| entry.placement.as_deref());
+        let placement = state.containers.get(id).and_then(|entry| entry.placement.as_deref());
         instances.iter().try_for_each(|(host, generation)| {
-            let is_placed = placement
-                .is_some_and(|placement| placement.host == *host && placement.generation == *generation);
+            let is_placed =
+                placement.is_some_and(|placement| placement.host == *host && placement.generation == *generation);
             // A client's removal races with the announcer's deregistration.
-            let is_removed =
-                self.expectations[id].may_be_gone && !self.hosts[host_index(host)].running.contains(id);
+            let is_removed = self.expectations[id].may_be_gone && !self.hosts[host_index(host)].running.contains(id);
             let is_old = state
                 .containers
                 .get(id)
@@ -343,10 +317,7 @@ impl World {
             let violates_anti_affinity =
                 is_other && expectation.has_anti_affinity && self.expectations[other].has_anti_affinity;
             require(!violates_anti_affinity, 3, || describe("an affinity fails"))?;
-            let Some(requirements) = entry
-                .requirements()
-                .filter(|_| entry.run_state() != RunState::Ended)
-            else {
+            let Some(requirements) = entry.requirements().filter(|_| entry.run_state() != RunState::Ended) else {
                 continue;
             };
             memory += requirements.reserved.memory;
@@ -359,11 +330,9 @@ impl World {
             3,
             || describe("too little memory"),
         )?;
-        require(
-            cpus <= u64::from(machine.document.cpus) * 1_000_000_000,
-            3,
-            || describe("not enough CPUs"),
-        )
+        require(cpus <= u64::from(machine.document.cpus) * 1_000_000_000, 3, || {
+            describe("not enough CPUs")
+        })
     }
 }
 
@@ -372,8 +341,7 @@ fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
     let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
     let mut group = group_of(view, id).into_iter();
     is_drained
-        || group
-            .any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
+        || group.any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
 }
 
 /// No write may be applied under a stale scheduler term, lease or placement.
@@ -392,9 +360,7 @@ fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckR
         return Ok(());
     }
     let has_lease = before.leases.get(&host) == Some(&lease_value(message.process));
-    require(has_lease, 2, || {
-        format!("{host} updates {id} under an expired lease")
-    })?;
+    require(has_lease, 2, || format!("{host} updates {id} under an expired lease"))?;
     let placement = |state: &State| Some(state.containers.get(id)?.placement.as_ref()?.index);
     require(placement(before) == placement(&message.view), 2, || {
         format!("{host} updates {id} under a stale placement")

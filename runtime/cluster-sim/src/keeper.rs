@@ -96,13 +96,9 @@ impl World {
     }
 
     fn check_at_most_once(&self, host: usize, id: &str) -> CheckResult {
-        let other =
-            (0..self.hosts.len()).find(|other| *other != host && self.hosts[*other].running.contains(id));
+        let other = (0..self.hosts.len()).find(|other| *other != host && self.hosts[*other].running.contains(id));
         require(self.is_restored() || other.is_none(), 9, || {
-            format!(
-                "h{host} starts {id}, which runs on h{}",
-                other.unwrap_or_default()
-            )
+            format!("h{host} starts {id}, which runs on h{}", other.unwrap_or_default())
         })
     }
 }

@@ -104,10 +104,7 @@ impl Keyspace {
         let applied = self.store.apply(&Command { cluster_ms, kind }).ok()?;
         let mut changed = Vec::new();
         for event in applied.events.iter().filter(|event| !event.refresh) {
-            let (key, value) = (
-                text(event.node.key.as_bytes()),
-                event.node.value.as_deref().map(text),
-            );
+            let (key, value) = (text(event.node.key.as_bytes()), event.node.value.as_deref().map(text));
             if let Some((id, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
                 self.register(id, host, value);
             } else if key.starts_with(DIRECTORY) {

@@ -42,11 +42,7 @@ impl Scenario {
     pub(crate) fn new(rng: &mut Rng, is_large: bool) -> Self {
         let quorum_loss_only = !is_large && rng.u32(..20) == 0;
         let mut share = |shares: [u32; 4]| {
-            if quorum_loss_only {
-                0
-            } else {
-                shares[rng.usize(..4)]
-            }
+            if quorum_loss_only { 0 } else { shares[rng.usize(..4)] }
         };
         let message_fault_percent = share(if is_large { [0, 1, 1, 2] } else { [0, 2, 5, 12] });
         let (step_failure_percent, move_fault_percent) = (share([0, 0, 5, 25]), share([0, 10, 30, 60]));

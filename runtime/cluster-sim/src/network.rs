@@ -195,9 +195,7 @@ fn affected_hosts<'a>(state: &'a State, path: &'a str) -> impl Iterator<Item = &
     let containers = parts.clone().filter_map(|id| state.containers.get(id));
     let hosts = containers.flat_map(|entry| {
         let standby = entry.plan.as_ref().map(|plan| plan.standby.as_str());
-        [entry.host(), entry.instance_host(), standby]
-            .into_iter()
-            .flatten()
+        [entry.host(), entry.instance_host(), standby].into_iter().flatten()
     });
     let scheduler = state.scheduler.as_ref().map(|role| role.host.as_str());
     parts

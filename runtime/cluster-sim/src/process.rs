@@ -148,10 +148,7 @@ impl World {
     }
 
     fn renew_lease(&mut self, host: usize) {
-        let (key, now) = (
-            keys::of("leases", &self.hosts[host].document.id),
-            self.clock(host),
-        );
+        let (key, now) = (keys::of("leases", &self.hosts[host].document.id), self.clock(host));
         let process = self.process(host);
         let (write, lease) = (
             process.lease_clock.start_write(&process.state, now),
@@ -173,11 +170,7 @@ impl World {
 
     pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: Wake) {
         let machine = &self.hosts[host];
-        if machine
-            .process
-            .as_ref()
-            .is_none_or(|process| process.number != number)
-        {
+        if machine.process.as_ref().is_none_or(|process| process.number != number) {
             return;
         }
         if self.now < machine.paused_until {
@@ -233,11 +226,7 @@ impl World {
         let process = machine.process.as_ref().expect("a process");
         let status = process.state.status.get(&machine.document.id);
         if status.is_some_and(|status| status.inventory.images.len() != machine.local.images.len()) {
-            self.write(
-                host,
-                RequestOrigin::Other,
-                unconditional_txn(vec![self.status(host)]),
-            );
+            self.write(host, RequestOrigin::Other, unconditional_txn(vec![self.status(host)]));
         }
     }
 
@@ -262,16 +251,11 @@ impl World {
     fn advance_watch(&mut self, host: usize) {
         let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
         let seen = self.process(host).watch_position;
-        let next = seen
-            .filter(|seen| seen.1 == epoch)
-            .map(|(position, _)| position + 1);
+        let next = seen.filter(|seen| seen.1 == epoch).map(|(position, _)| position + 1);
         let next = next.filter(|next| self.keyspace.version(*next).is_some());
         let machine = &self.hosts[host];
         let quorum = if next.is_none() { self.quorum_at } else { 0 };
-        let possible = machine
-            .partitioned_until
-            .max(machine.watch_stalled_until)
-            .max(quorum);
+        let possible = machine.partitioned_until.max(machine.watch_stalled_until).max(quorum);
         if self.now < possible {
             return self.wake(host, possible - self.now, Wake::AdvanceWatch);
         }
@@ -284,8 +268,7 @@ impl World {
         if next.is_none() {
             process.awaited_index = 0;
         }
-        (process.state, process.watch_position, process.is_notified) =
-            (state, Some((position, epoch)), false);
+        (process.state, process.watch_position, process.is_notified) = (state, Some((position, epoch)), false);
         self.notify(host);
         self.run_control_loops(host);
     }

@@ -110,14 +110,9 @@ pub(crate) fn host_index(host: &str) -> usize {
 impl World {
     pub(crate) fn new(options: Options) -> Self {
         let mut rng = Rng::with_seed(options.seed);
-        let count = if options.is_large {
-            1_000
-        } else {
-            rng.usize(3..=12)
-        };
+        let count = if options.is_large { 1_000 } else { rng.usize(3..=12) };
         // In a third of the runs, hosts run a version without handover support.
-        let fact =
-            (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
+        let fact = (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
         let hosts = (0..count).map(|number| Host {
             document: HostDocument {
                 id: format!("h{number}"),

@@ -18,10 +18,7 @@ fn env_number(name: &str) -> Option<u64> {
 }
 
 /// Runs the seeds on two threads, then prints and returns the total event counts.
-#[expect(
-    clippy::print_stdout,
-    reason = "the summary is for the person running the test"
-)]
+#[expect(clippy::print_stdout, reason = "the summary is for the person running the test")]
 fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -42,19 +39,12 @@ fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
     });
     let (mut counts, mut broken) = (BTreeMap::new(), Vec::new());
     for (seed, outcome) in outcomes {
-        broken.extend(
-            outcome
-                .violation
-                .map(|violation| format!("seed {seed}: {violation}")),
-        );
+        broken.extend(outcome.violation.map(|violation| format!("seed {seed}: {violation}")));
         for (label, count) in outcome.counts {
             *counts.entry(label).or_default() += count;
         }
     }
-    let description: Vec<String> = counts
-        .iter()
-        .map(|(label, count)| format!("{count} {label}"))
-        .collect();
+    let description: Vec<String> = counts.iter().map(|(label, count)| format!("{count} {label}")).collect();
     let hosts = if is_large { "1,000" } else { "3 to 12" };
     let all = seeds.end - seeds.start;
     println!(

@@ -77,9 +77,7 @@ impl AgentState {
     ) -> Result<Self, ClusterError> {
         let records = Records::open(&identity.dir, &identity.id)?;
         Ok(Self {
-            interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| {
-                records.get(id).is_some()
-            }),
+            interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| records.get(id).is_some()),
             records,
             identity,
             store,
@@ -95,10 +93,7 @@ impl AgentState {
     }
 
     pub(crate) fn reserved(&self) -> Reserved {
-        self.reserved
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.reserved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn set_reserved(&self, reserved: Reserved) {
@@ -193,11 +188,7 @@ async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
             && container.host() == Some(&agent.identity.id)
             && agent.identity.as_agent().is_current(state)
         {
-            match agent
-                .records
-                .add(&id, container, Arc::clone(&request.value))
-                .await
-            {
+            match agent.records.add(&id, container, Arc::clone(&request.value)).await {
                 Ok(()) => agent.events.mark_container_changed(&id),
                 Err(error) => {
                     tracing::warn!(container = id, reason = %error, "cannot recover the record of a container")
@@ -214,16 +205,8 @@ async fn postpone() -> StepOutcome {
     StepOutcome::default()
 }
 
-async fn execute_step(
-    agent: Arc<AgentState>,
-    id: String,
-    container: Container,
-    step: ReconcileStep,
-) -> StepOutcome {
-    let placement = container
-        .placement
-        .as_ref()
-        .map_or(0, |placement| placement.index);
+async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, step: ReconcileStep) -> StepOutcome {
+    let placement = container.placement.as_ref().map_or(0, |placement| placement.index);
     let mut outcome = StepOutcome {
         is_touched: true,
         ..StepOutcome::default()
@@ -295,10 +278,7 @@ async fn execute_step(
 /// Warns if the store lists a container here that has no local record, which happens only if the disk or the
 /// store was rolled back.
 fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
-    if container.is_settled()
-        && container.host() == Some(&agent.identity.id)
-        && agent.records.get(id).is_none()
-    {
+    if container.is_settled() && container.host() == Some(&agent.identity.id) && agent.records.get(id).is_none() {
         tracing::warn!(
             container = container.name(),
             "the store lists a container that is not on this host's disk, and forgets it"

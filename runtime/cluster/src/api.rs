@@ -49,10 +49,7 @@ impl Api {
             .route("/berth/hosts/{host}", post(nodes::change_host))
             .route("/berth/placements", get(placement::list))
             .route("/berth/placements/{name}", get(placement::list))
-            .route(
-                "/berth/moves",
-                get(placement::plan_moves).post(placement::request_move),
-            )
+            .route("/berth/moves", get(placement::plan_moves).post(placement::request_move))
             .route("/berth/authority", get(swarm::ca_problem).post(swarm::rotate_ca))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
@@ -101,8 +98,7 @@ fn respond(document: &impl Serialize) -> ApiResult {
 
 /// Docker's clients do not always send a content type, so axum's `Json` would refuse them.
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
-    serde_json::from_slice(body)
-        .map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
+    serde_json::from_slice(body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 
 /// A boolean query parameter, by the rules of Docker's API.
@@ -137,9 +133,7 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
             "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
              and try again."
         };
-        let joined = cluster
-            .joined()
-            .ok_or_else(|| ClusterError::unavailable(message))?;
+        let joined = cluster.joined().ok_or_else(|| ClusterError::unavailable(message))?;
         if parts.method != Method::GET {
             joined.identity.reject_on_duplicate()?;
         }

@@ -249,11 +249,7 @@ impl Cluster {
     /// Fails if a port is in use or a file is missing.
     pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
-        let listener = if is_duplicate {
-            None
-        } else {
-            Some(listen(&own).await?)
-        };
+        let listener = if is_duplicate { None } else { Some(listen(&own).await?) };
         self.start(own, listener).await
     }
 
@@ -295,10 +291,7 @@ impl Cluster {
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
         ));
-        agents.spawn(report_faults(
-            Arc::clone(&joined.agent),
-            joined.promotion.subscribe(),
-        ));
+        agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),
@@ -340,13 +333,9 @@ impl Cluster {
         } else if has_member {
             (None, self.store.clone())
         } else {
-            (
-                Some(Relay::start(&addresses, &upstreams).await?),
-                self.store.clone(),
-            )
+            (Some(Relay::start(&addresses, &upstreams).await?), self.store.clone())
         };
-        let (store, watch_task) =
-            ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
+        let (store, watch_task) = ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
         let member_address = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
         let joined = Arc::new(self.assemble(own, store, transport, upstreams)?);
         let socket = self.store_control.open_socket().await?;

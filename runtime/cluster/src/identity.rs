@@ -109,13 +109,7 @@ impl Identity {
                 .chain([HANDOVER_ATTRIBUTE, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
                 .collect(),
             takes_containers: true,
-            ..machine::describe(
-                own.id,
-                &own.name,
-                &self.description.version,
-                own.address,
-                own.port,
-            )
+            ..machine::describe(own.id, &own.name, &self.description.version, own.address, own.port)
         }
     }
 

@@ -161,11 +161,7 @@ impl Router {
     }
 
     /// Serves one request. Returns whether the connection can be reused.
-    async fn serve_request(
-        self: &Arc<Self>,
-        mut head: RequestHead,
-        client: &mut UnixStream,
-    ) -> io::Result<bool> {
+    async fn serve_request(self: &Arc<Self>, mut head: RequestHead, client: &mut UnixStream) -> io::Result<bool> {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         if let ("DELETE", ["containers", reference])
@@ -195,9 +191,7 @@ impl Router {
                 let body = head.read_body(client).await?;
                 self.update(&head, reference, &body).await
             }
-            ("PUT", ["containers", reference, "archive"]) => {
-                self.upload(&mut head, client, reference).await?
-            }
+            ("PUT", ["containers", reference, "archive"]) => self.upload(&mut head, client, reference).await?,
             ("POST", ["volumes", "create"]) => {
                 let body = head.read_body(client).await?;
                 self.create_volume(&head, &body).await
@@ -234,13 +228,8 @@ impl Router {
             }
             Err(error) => error,
         };
-        self.respond(
-            head,
-            client,
-            error.status(),
-            &json!({ "message": error.to_string() }),
-        )
-        .await
+        self.respond(head, client, error.status(), &json!({ "message": error.to_string() }))
+            .await
     }
 
     /// The status line and the headers that every response of an engine has.
@@ -269,11 +258,7 @@ impl Router {
         } else {
             format!("{document}\n")
         };
-        let close = if head.is_reusable {
-            ""
-        } else {
-            "Connection: close\r\n"
-        };
+        let close = if head.is_reusable { "" } else { "Connection: close\r\n" };
         let response = format!(
             "{}Content-Length: {}\r\n{close}\r\n{body}",
             self.response_headers(status),
@@ -302,9 +287,7 @@ impl Router {
                 self.stop(head, reference).await
             }
             ("DELETE", ["containers", reference]) => self.remove(head, reference).await,
-            ("DELETE", ["containers", reference, _]) if head.flag("link") => {
-                self.remove_link(head, reference).await
-            }
+            ("DELETE", ["containers", reference, _]) if head.flag("link") => self.remove_link(head, reference).await,
             (_, ["containers", reference, ..]) => {
                 let (host, id) = self.find_container(reference).await?;
                 Ok(Route::Forward(host, head.with_segment(1, &id)))
@@ -321,23 +304,17 @@ impl Router {
                 None => local(),
             },
             ("GET", ["images", "get"]) => self.save_images(head).await,
-            ("DELETE", ["images", image @ ..]) if !image.is_empty() => {
-                self.remove_image(head, &image.join("/")).await
-            }
+            ("DELETE", ["images", image @ ..]) if !image.is_empty() => self.remove_image(head, &image.join("/")).await,
             ("POST", ["images", image @ .., "push"]) if !image.is_empty() => {
                 self.push_image(head, &image.join("/")).await
             }
-            ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "tag"])
-                if !image.is_empty() =>
-            {
+            ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "tag"]) if !image.is_empty() => {
                 let (image, target) = self.image_target(head, &image.join("/")).await?;
                 Ok(Route::Forward(self.find_image(&image).await, target))
             }
             (_, ["exec", id, ..]) => Ok(Route::Forward(self.find_exec(id).await?, head.target.clone())),
             ("DELETE", ["volumes", name]) => self.remove_volume(head, name).await,
-            (_, ["volumes", name, ..]) => {
-                Ok(Route::Forward(self.find_volume(name).await?, head.target.clone()))
-            }
+            (_, ["volumes", name, ..]) => Ok(Route::Forward(self.find_volume(name).await?, head.target.clone())),
             ("DELETE", ["networks", name]) => self.remove_network(head, name).await,
             (_, ["networks", name, ..]) if *name != "create" => {
                 let name = self.exact_network(&self.identity.id, name).await?;
@@ -379,11 +356,10 @@ impl Router {
         let view = self.store.snapshot();
         let is_live = |host: &str| host != self.identity.id && !view.is_lost(host);
         let responses = self.query_hosts(target, is_live, RESPONSE_TIMEOUT).await;
-        if responses.iter().any(|(_, response)| {
-            response
-                .as_ref()
-                .is_ok_and(|response| response.status.is_success())
-        }) {
+        if responses
+            .iter()
+            .any(|(_, response)| response.as_ref().is_ok_and(|response| response.status.is_success()))
+        {
             return responses;
         }
         self.query_hosts(
@@ -411,8 +387,7 @@ impl Router {
                     limit
                 };
                 let response = tokio::time::timeout(limit, response).await;
-                let response =
-                    response.unwrap_or_else(|_| Err(ClusterError::unavailable("request timed out")));
+                let response = response.unwrap_or_else(|_| Err(ClusterError::unavailable("request timed out")));
                 (host, response)
             });
         }

@@ -28,9 +28,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
         let transactions = scheduler.decide(&view, now);
         drop(view);
         if transactions.is_empty() {
-            let due = scheduler
-                .next_wakeup()
-                .map(|due| started + Duration::from_millis(due));
+            let due = scheduler.next_wakeup().map(|due| started + Duration::from_millis(due));
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 () = sleep_until(due.unwrap_or(started)), if due.is_some() => {}

@@ -76,12 +76,7 @@ impl ClusterStore {
 
     /// Fails on a partitioned host, which cannot resolve names across the cluster. Unless it has held its
     /// lease throughout (`had_lease`), also waits for the view to catch up.
-    pub(crate) async fn require_majority(
-        &self,
-        kind: &str,
-        name: &str,
-        had_lease: bool,
-    ) -> Result<(), ClusterError> {
+    pub(crate) async fn require_majority(&self, kind: &str, name: &str, had_lease: bool) -> Result<(), ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
         let read = async {
@@ -144,13 +139,7 @@ impl ClusterStore {
         let call = KeysCall::get(&keys::of("containers", id), false, false, true);
         loop {
             let latest = match self.writer.send(&call).await {
-                Ok(response) => response
-                    .event
-                    .node
-                    .nodes
-                    .iter()
-                    .map(|node| node.modified_index)
-                    .max(),
+                Ok(response) => response.event.node.nodes.iter().map(|node| node.modified_index).max(),
                 Err(failures) if not_found_index(&failures).is_some() => None,
                 Err(_) => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
@@ -215,14 +204,8 @@ mod tests {
             while let Ok((stream, _)) = listener.accept().await {
                 let (mut stream, mut head) = (BufReader::new(stream), String::new());
                 while stream.read_line(&mut head).await.expect("a request") > 2 {}
-                assert!(
-                    head.contains("/hosts/new?") && head.contains("quorum=true"),
-                    "{head}"
-                );
-                let response = format!(
-                    "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
-                    body.len()
-                );
+                assert!(head.contains("/hosts/new?") && head.contains("quorum=true"), "{head}");
+                let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
                 stream.write_all(response.as_bytes()).await.expect("a response");
             }
         });
@@ -233,8 +216,7 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_host_is_rejected_only_after_a_quorum_read() {
-        let found =
-            r#"{"action":"get","node":{"key":"/new","value":"{}","modifiedIndex":2,"createdIndex":2}}"#;
+        let found = r#"{"action":"get","node":{"key":"/new","value":"{}","modifiedIndex":2,"createdIndex":2}}"#;
         assert_eq!(has_host_with(200, found).await, Some(true));
         let missing = r#"{"errorCode":100,"message":"Key not found","cause":"/new","index":2}"#;
         assert_eq!(has_host_with(404, missing).await, Some(false));

@@ -54,10 +54,7 @@ impl Daemon {
         let api = Arc::new(Api::new(engine.handle().clone(), &config));
         let (stop, stopped) = watch::channel(false);
         let (listener_tx, listener_rx) = mpsc::channel(1);
-        match listeners
-            .serve(Arc::clone(&api), listener_rx, stopped.clone())
-            .await
-        {
+        match listeners.serve(Arc::clone(&api), listener_rx, stopped.clone()).await {
             Ok((server, front_lost)) => Ok(Self {
                 engine,
                 api,
@@ -70,10 +67,7 @@ impl Daemon {
             Err(error) => {
                 file.remove();
                 if let Err(shutdown_error) = engine.shutdown(ShutdownMode::KeepContainers).await {
-                    tracing::warn!(
-                        error = chain(&shutdown_error),
-                        "the engine did not shut down cleanly"
-                    );
+                    tracing::warn!(error = chain(&shutdown_error), "the engine did not shut down cleanly");
                 }
                 Err(error)
             }
@@ -146,9 +140,7 @@ impl Listeners {
     ) -> Result<(JoinHandle<()>, watch::Receiver<bool>), DaemonError> {
         let (lost_tx, lost) = watch::channel(false);
         let server = match self {
-            Self::InProcess(listener, tcp) => {
-                tokio::spawn(socket::serve((listener, new_listeners), tcp, api, stop))
-            }
+            Self::InProcess(listener, tcp) => tokio::spawn(socket::serve((listener, new_listeners), tcp, api, stop)),
             Self::Front(process) => {
                 let (ready, is_ready) = oneshot::channel();
                 let server = tokio::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));

@@ -12,8 +12,8 @@ use berth_engine::{
 };
 use berth_plan::{Network, SelinuxLabels};
 use berth_wire::docker::{
-    ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver,
-    HostNetworkMode, NetworkSettings, PortBinding, PortMap, PortSummary, SummaryNetworkSettings,
+    ContainerInspect, ContainerState, ContainerSummary, EndpointIpam, EndpointSettings, GraphDriver, HostNetworkMode,
+    NetworkSettings, PortBinding, PortMap, PortSummary, SummaryNetworkSettings,
 };
 
 use crate::ago;
@@ -75,13 +75,7 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
 }
 
 fn label(container: &Container, which: fn(&SelinuxLabels) -> &String) -> String {
-    container
-        .spec
-        .labels
-        .as_ref()
-        .map(which)
-        .cloned()
-        .unwrap_or_default()
+    container.spec.labels.as_ref().map(which).cloned().unwrap_or_default()
 }
 
 /// Builds a container list entry. `image` is the name to display, or the ID if the tag has moved.
@@ -230,11 +224,7 @@ fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
         if !attachment.is_default_bridge() {
             let aliases = attachment.aliases.iter().cloned().chain([short.clone()]);
             settings.aliases = Some(aliases.collect());
-            let mut names = vec![
-                container.name.clone(),
-                short.clone(),
-                container.spec.hostname.clone(),
-            ];
+            let mut names = vec![container.name.clone(), short.clone(), container.spec.hostname.clone()];
             names.extend(attachment.aliases.iter().cloned());
             let mut seen = std::collections::BTreeSet::new();
             names.retain(|name| seen.insert(name.clone()));
@@ -274,11 +264,7 @@ fn fill_addresses(container: &Container, attachment: &Attachment, settings: &mut
     settings.ip_address = address.address.to_string();
     settings.ip_prefix_len = address.prefix_len;
     settings.mac_address.clone_from(&address.mac);
-    if let Some(ipv6) = address
-        .endpoint
-        .as_ref()
-        .and_then(|endpoint| endpoint.ipv6.as_ref())
-    {
+    if let Some(ipv6) = address.endpoint.as_ref().and_then(|endpoint| endpoint.ipv6.as_ref()) {
         settings.ipv6_gateway = ipv6.gateway.to_string();
         settings.global_ipv6_address = ipv6.address.to_string();
         settings.global_ipv6_prefix_len = ipv6.prefix_len;

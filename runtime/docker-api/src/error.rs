@@ -113,9 +113,7 @@ pub(crate) enum Failure {
     DigestAsName,
     #[error("No such image: {0}")]
     NoSuchImage(String),
-    #[error(
-        "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24"
-    )]
+    #[error("starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24")]
     StartWithBody,
     #[error("attach to stdin needs a connection upgrade")]
     NoUpgrade,

@@ -135,8 +135,7 @@ fn values(value: &serde_json::Value) -> Result<BTreeSet<String>, FilterError> {
 
 /// Matches a name, with or without a leading slash, against an unanchored regex. An invalid regex matches nothing.
 pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
-    Pattern::parse(pattern)
-        .is_some_and(|pattern| pattern.matches(name) || pattern.matches(&format!("/{name}")))
+    Pattern::parse(pattern).is_some_and(|pattern| pattern.matches(name) || pattern.matches(&format!("/{name}")))
 }
 
 /// Matches a shell pattern of `*`, `?` and plain characters; a star does not cross a slash.

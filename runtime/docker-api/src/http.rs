@@ -91,11 +91,7 @@ impl Api {
             version: config.version.clone(),
             git_commit: config.git_commit.clone(),
             data_dir: engine.data_dir().to_string_lossy().into_owned(),
-            cgroup_version: if engine.host_info().cgroup.is_v2() {
-                "2"
-            } else {
-                "1"
-            },
+            cgroup_version: if engine.host_info().cgroup.is_v2() { "2" } else { "1" },
         };
         Self {
             buildkit: BuildKit::new(engine.clone(), identity.version.clone()),
@@ -245,13 +241,7 @@ fn unsupported(method: &str, segments: &[&str]) -> Failure {
     Failure::Unsupported(match (method, segments) {
         ("POST", ["swarm", "init" | "join"]) => "a Swarm",
         ("POST", ["swarm", "leave"]) => return Failure::NotInSwarm("This node is not part of a swarm"),
-        (
-            _,
-            [
-                "swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs",
-                ..,
-            ],
-        ) => {
+        (_, ["swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs", ..]) => {
             return Failure::NotInSwarm(NO_MANAGER);
         }
         ("GET", ["images", "search"]) => "searching for images",
@@ -319,12 +309,8 @@ mod tests {
 
     #[test]
     fn unsupported_routes_get_specific_errors() {
-        let check =
-            |method: &str, path: &str| unsupported(method, &path.split('/').collect::<Vec<_>>()).to_string();
-        assert_eq!(
-            check("POST", "plugins/pull"),
-            "managing plugins is not supported yet"
-        );
+        let check = |method: &str, path: &str| unsupported(method, &path.split('/').collect::<Vec<_>>()).to_string();
+        assert_eq!(check("POST", "plugins/pull"), "managing plugins is not supported yet");
         assert_eq!(check("GET", "nothing"), "page not found");
         assert_eq!(check("POST", "swarm/leave"), "This node is not part of a swarm");
         for path in ["swarm", "nodes", "services/a", "tasks", "secrets", "configs"] {

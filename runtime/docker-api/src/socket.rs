@@ -124,10 +124,7 @@ fn try_bind(path: &Path, group: Option<&str>) -> Result<UnixListener, DaemonErro
 
 fn find_group(name: &str) -> Result<u32, DaemonError> {
     let missing = || DaemonError::NoSuchGroup(name.to_owned());
-    let group = nix::unistd::Group::from_name(name)
-        .ok()
-        .flatten()
-        .ok_or_else(missing)?;
+    let group = nix::unistd::Group::from_name(name).ok().flatten().ok_or_else(missing)?;
     Ok(group.gid.as_raw())
 }
 
@@ -180,9 +177,7 @@ async fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
     let started = Instant::now();
     loop {
         match TcpListener::bind(address).await {
-            Err(error)
-                if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < BIND_RETRY_TIMEOUT =>
-            {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < BIND_RETRY_TIMEOUT => {
                 sleep(BIND_RETRY_INTERVAL).await;
             }
             bound => return bound,
@@ -270,10 +265,7 @@ pub(crate) async fn serve<A: RequestHandler>(
     }
     serve_unix(unix, server_context).await;
     drop(listeners.join_all().await);
-    if tokio::time::timeout(DRAIN_TIMEOUT, all_closed.recv())
-        .await
-        .is_err()
-    {
+    if tokio::time::timeout(DRAIN_TIMEOUT, all_closed.recv()).await.is_err() {
         tracing::debug!("requests were still open when the engine stopped");
     }
 }
@@ -357,11 +349,7 @@ where
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(DrainOnDrop::new);
         request.extensions_mut().insert(send_buffer.clone());
-        let (service, hangup, busy_sender) = (
-            server_context.service.clone(),
-            hangup.clone(),
-            busy_sender.clone(),
-        );
+        let (service, hangup, busy_sender) = (server_context.service.clone(), hangup.clone(), busy_sender.clone());
         async move {
             busy_sender.send_replace(true);
             let response = service.handle(request, hangup).await;
@@ -440,10 +428,7 @@ mod tests {
             std::fs::metadata(&path).expect("there").permissions().mode() & 0o777,
             0o660
         );
-        assert!(matches!(
-            bind(&path, None).await,
-            Err(DaemonError::SocketInUse(_))
-        ));
+        assert!(matches!(bind(&path, None).await, Err(DaemonError::SocketInUse(_))));
         drop(listener);
         drop(bind(&path, None).await.expect("bound again"));
     }
@@ -456,9 +441,7 @@ mod tests {
         assert!(matches!(bind(&path, None).await, Err(DaemonError::SocketPath(_))));
         assert_eq!(std::fs::read(&path).expect("still there"), b"x");
         let other = directory.path().join("other");
-        let error = bind(&other, Some("no-such-group-here"))
-            .await
-            .expect_err("refused");
+        let error = bind(&other, Some("no-such-group-here")).await.expect_err("refused");
         assert_eq!(error.to_string(), "group \"no-such-group-here\" does not exist");
     }
 }

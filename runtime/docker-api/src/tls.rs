@@ -126,10 +126,7 @@ mod tests {
         );
         assert_eq!(
             error_message(&empty),
-            format!(
-                "--tlscacert: {} holds no certificate in PEM form",
-                empty.display()
-            )
+            format!("--tlscacert: {} holds no certificate in PEM form", empty.display())
         );
     }
 }

@@ -61,10 +61,7 @@ fn run() -> Result<(), tokio::task::JoinError> {
                 .shutdown(ShutdownMode::StopAndTeardown)
                 .await
                 .expect("the engine stops");
-            assert!(
-                registered.borrow().is_empty(),
-                "registrations remain after shutdown"
-            );
+            assert!(registered.borrow().is_empty(), "registrations remain after shutdown");
             env.remove();
             outcome?;
         }
@@ -175,11 +172,7 @@ impl TestEnv {
 
     fn check(&self, line: &str, code: i32, expected: &str) -> String {
         let (found, stdout, stderr) = self.sh(line);
-        assert_eq!(
-            found,
-            Some(code),
-            "docker {line}\nstdout: {stdout}\nstderr: {stderr}"
-        );
+        assert_eq!(found, Some(code), "docker {line}\nstdout: {stdout}\nstderr: {stderr}");
         assert!(
             stdout.contains(expected) || stderr.contains(expected),
             "docker {line}: no {expected:?} in\nstdout: {stdout}\nstderr: {stderr}"

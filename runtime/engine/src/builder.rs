@@ -123,9 +123,7 @@ impl Images<'_> {
             Ok((workspace, files))
         });
         let (workspace, files) = prepared.await?;
-        request
-            .contexts
-            .extend(contexts::extract(&files, workspace.path())?);
+        request.contexts.extend(contexts::extract(&files, workspace.path())?);
         let context_dir = files.clone();
         let dockerfile = self
             .0
@@ -137,8 +135,7 @@ impl Images<'_> {
             .await??;
         let stages = Stages::new(&dockerfile, &request)?;
         let unused = stages.unused(&dockerfile, &request);
-        let note =
-            (!unused.is_empty()).then(|| BuildFailure::UnusedArguments(format!("[{}]", unused.join(" "))));
+        let note = (!unused.is_empty()).then(|| BuildFailure::UnusedArguments(format!("[{}]", unused.join(" "))));
         let builder = Builder {
             engine: self.0.clone(),
             steps: stages.steps() + usize::from(!request.labels.is_empty()),
@@ -170,10 +167,7 @@ impl Images<'_> {
         if steps.is_empty() {
             return;
         }
-        let save = self
-            .0
-            .actions
-            .with_images(move |images| images.cache_steps(&steps));
+        let save = self.0.actions.with_images(move |images| images.cache_steps(&steps));
         if let Err(error) = save.await {
             tracing::warn!(%error, "cannot cache build steps; the next build will repeat them");
         }
@@ -222,11 +216,7 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
 fn parse_dockerfile(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
     let dockerfile = Dockerfile::read(bytes);
     let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(name.to_owned(), error))?;
-    match dockerfile
-        .syntax
-        .as_ref()
-        .filter(|name| !is_supported_frontend(name))
-    {
+    match dockerfile.syntax.as_ref().filter(|name| !is_supported_frontend(name)) {
         Some(frontend) => Err(BuildFailure::Frontend(frontend.clone()).into()),
         None => Ok(dockerfile),
     }
@@ -258,10 +248,7 @@ fn remove_ignored(directory: &Path, prefix: &str, ignored: &IgnoreRules) -> Resu
 
 impl Builder {
     /// Builds every required stage, collecting cacheable steps in `cache_entries`.
-    async fn build_stages(
-        &self,
-        cache_entries: &mut Vec<(String, PendingImage)>,
-    ) -> Result<BuiltStage, Failure> {
+    async fn build_stages(&self, cache_entries: &mut Vec<(String, PendingImage)>) -> Result<BuiltStage, Failure> {
         let mut done = BTreeMap::new();
         let mut number = 0;
         let mut last = None;
@@ -371,9 +358,7 @@ impl Builder {
             Ok(image) if !self.request.pull || image.id == name => image,
             _ => {
                 let pulled = self.pull(name).await;
-                pulled.map_err(|error| {
-                    BuildFailure::at_instruction(&self.request.dockerfile, instruction, error)
-                })?;
+                pulled.map_err(|error| BuildFailure::at_instruction(&self.request.dockerfile, instruction, error))?;
                 images.find(name).await?
             }
         };
@@ -394,9 +379,7 @@ impl Builder {
         let reference = berth_images::Reference::parse(name).map_err(berth_images::ImageError::from)?;
         let credentials = self.request.credentials.iter();
         let credentials = credentials
-            .filter(|(host, _)| {
-                berth_registry::login_key(host) == berth_registry::login_key(reference.registry())
-            })
+            .filter(|(host, _)| berth_registry::login_key(host) == berth_registry::login_key(reference.registry()))
             .map(|(_, credentials)| credentials.clone())
             .next();
         let request = PullRequest {

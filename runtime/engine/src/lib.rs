@@ -13,9 +13,8 @@ mod service;
 
 pub use berth_exec::RelaySocket;
 pub use berth_images::{
-    DiffEntry, DiffKind, IgnoreRules, Image, ImageError, ImageErrorKind, ImageHistoryEntry, LoadedImage,
-    PreparedSave, Reference, RemoveImageOptions, RemovedImageItem, decode_text, is_host_platform,
-    parse_platform,
+    DiffEntry, DiffKind, IgnoreRules, Image, ImageError, ImageErrorKind, ImageHistoryEntry, LoadedImage, PreparedSave,
+    Reference, RemoveImageOptions, RemovedImageItem, decode_text, is_host_platform, parse_platform,
 };
 pub use berth_plan::{IdMap, IdRange, Protocol, RangeError, ServicePort, find_subid_range};
 pub use berth_registry::{
@@ -37,8 +36,8 @@ pub use host::volumes::Volume;
 pub use model::address_pool::AddressPool;
 pub use model::attachments::{Attachment, TargetAlias};
 pub use model::build::{
-    BuildFailure, BuildRequest, BuildRequirements, CONTEXTS_INDEX, FetchedImage, ImageSource,
-    NAMED_CONTEXTS_DIR, NamedContext,
+    BuildFailure, BuildRequest, BuildRequirements, CONTEXTS_INDEX, FetchedImage, ImageSource, NAMED_CONTEXTS_DIR,
+    NamedContext,
 };
 pub use model::clock;
 pub use model::config::EngineConfig;
@@ -62,7 +61,7 @@ pub use model::start_gate::{StartGate, Verdict};
 pub use model::subnet::{Subnet, SubnetError};
 pub use service::engine::{ClosedEngine, Engine, ShutdownMode};
 pub use service::engine_handle::{
-    ClaimedExec, Commit, Condition, Containers, EngineHandle, Execs, ExitWaiter, Export, Files, Images,
-    Import, LayerStage, Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest, Volumes,
+    ClaimedExec, Commit, Condition, Containers, EngineHandle, Execs, ExitWaiter, Export, Files, Images, Import,
+    LayerStage, Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest, Volumes,
 };
 pub use service::events::Events;

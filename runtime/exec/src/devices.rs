@@ -17,16 +17,7 @@ const MAX_DEVICES: usize = 400;
 const MAX_DEPTH: usize = 8;
 
 /// Entries of `/dev` that are skipped because each container has its own.
-const PER_CONTAINER_ENTRIES: [&str; 8] = [
-    "pts",
-    "shm",
-    "mqueue",
-    "fd",
-    ".lxc",
-    ".lxd-mounts",
-    "console",
-    "ptmx",
-];
+const PER_CONTAINER_ENTRIES: [&str; 8] = ["pts", "shm", "mqueue", "fd", ".lxc", ".lxd-mounts", "console", "ptmx"];
 
 /// Resolves device requests. A directory expands to all the devices in it.
 ///
@@ -59,8 +50,7 @@ pub fn all_devices() -> Result<Vec<ResolvedDevice>, ExecError> {
         mknod: true,
     };
     let mut found = Vec::new();
-    collect_devices(&request, &dev, &dev, 0, &mut found)
-        .map_err(|source| ExecError::Device { path: dev, source })?;
+    collect_devices(&request, &dev, &dev, 0, &mut found).map_err(|source| ExecError::Device { path: dev, source })?;
     Ok(found)
 }
 
@@ -101,10 +91,7 @@ fn collect_devices(
         tracing::warn!(device = ?host, limit = MAX_DEVICES, "too many devices, skipping this device");
         return Ok(());
     }
-    let (major, minor) = (
-        rustix::fs::major(metadata.rdev()),
-        rustix::fs::minor(metadata.rdev()),
-    );
+    let (major, minor) = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
     found.push(ResolvedDevice {
         source: host.to_owned(),
         path: container.to_owned(),
@@ -141,18 +128,11 @@ fn collect_directory(
         .collect();
     names.sort();
     for name in names {
-        let own =
-            depth == 0 && host == Path::new("/dev") && PER_CONTAINER_ENTRIES.iter().any(|own| name == *own);
+        let own = depth == 0 && host == Path::new("/dev") && PER_CONTAINER_ENTRIES.iter().any(|own| name == *own);
         if own {
             continue;
         }
-        match collect_devices(
-            request,
-            &host.join(&name),
-            &container.join(&name),
-            depth + 1,
-            found,
-        ) {
+        match collect_devices(request, &host.join(&name), &container.join(&name), depth + 1, found) {
             // The entry was removed in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,

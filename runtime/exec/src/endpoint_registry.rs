@@ -30,8 +30,7 @@ impl EndpointRegistry {
     /// Replaces a container's endpoints.
     pub(crate) fn set(&self, id: &str, owner: NetnsOwner, endpoints: Vec<Endpoint>) {
         if !endpoints.is_empty() {
-            self.lock()
-                .insert(id.to_owned(), NetnsEndpoints { owner, endpoints });
+            self.lock().insert(id.to_owned(), NetnsEndpoints { owner, endpoints });
         }
     }
 
@@ -63,9 +62,7 @@ impl EndpointRegistry {
     /// A snapshot of all endpoints.
     pub(crate) fn all(&self) -> Vec<(String, NetnsEndpoints)> {
         let all = self.lock();
-        all.iter()
-            .map(|(id, entry)| (id.clone(), entry.clone()))
-            .collect()
+        all.iter().map(|(id, entry)| (id.clone(), entry.clone())).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, NetnsEndpoints>> {

@@ -129,8 +129,7 @@ impl ExecError {
         };
         let os_error = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
         let os_error = os_error.and_then(io::Error::raw_os_error);
-        matches!(error, NetworkError::NoInterface { .. })
-            || matches!(os_error, Some(libc::ENOENT | libc::ENODEV))
+        matches!(error, NetworkError::NoInterface { .. }) || matches!(os_error, Some(libc::ENOENT | libc::ENODEV))
     }
 
     /// Returns a closure that wraps an I/O error with the failed operation.

@@ -83,8 +83,7 @@ impl Root {
             {
                 continue;
             }
-            let created =
-                inside.open_or_create_dir(self.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?;
+            let created = inside.open_or_create_dir(self.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?;
             let (user, group) = (Uid::from_raw(owner.0), Gid::from_raw(owner.1));
             rustix::fs::chownat(&created, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
         }

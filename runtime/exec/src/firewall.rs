@@ -50,8 +50,7 @@ const MAX_CHAIN_NAME_LEN: usize = 28;
 pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     add_to_trusted_zone(networks)?;
     IPV4.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
-    let ipv6_networks: Vec<&NetworkConfig> =
-        networks.iter().filter(|network| network.ipv6.is_some()).collect();
+    let ipv6_networks: Vec<&NetworkConfig> = networks.iter().filter(|network| network.ipv6.is_some()).collect();
     if ipv6_networks.is_empty() {
         return Ok(());
     }
@@ -163,11 +162,7 @@ impl Family {
 
 fn chain(table: &str) -> String {
     let name = table.to_uppercase();
-    let name = if name == "BERTH" {
-        name
-    } else {
-        format!("BERTH-{name}")
-    };
+    let name = if name == "BERTH" { name } else { format!("BERTH-{name}") };
     name.chars().take(MAX_CHAIN_NAME_LEN).collect()
 }
 

@@ -157,10 +157,7 @@ fn run_step(
         }
         HostStep::Join { endpoint } => {
             // The primary interface must be attached before any others.
-            resources
-                .network
-                .as_mut()
-                .map_or(Ok(()), PendingNetwork::finish)?;
+            resources.network.as_mut().map_or(Ok(()), PendingNetwork::finish)?;
             netlink::join(namespace(resources)?, endpoint)?;
             Ok(())
         }

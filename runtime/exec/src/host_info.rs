@@ -29,10 +29,7 @@ pub use modules::apparmor;
 /// # Errors
 /// When a required kernel feature is missing; the error names it.
 pub fn detect_host_info() -> Result<HostFeatures, ExecError> {
-    if let Some((_, what)) = REQUIRED_SYSCALLS
-        .iter()
-        .find(|(call, _)| !sys::has_syscall(*call))
-    {
+    if let Some((_, what)) = REQUIRED_SYSCALLS.iter().find(|(call, _)| !sys::has_syscall(*call)) {
         return Err(ExecError::Kernel { what });
     }
     let cgroup = cgroup_layout()?;
@@ -77,9 +74,9 @@ fn read(path: &Path) -> Option<String> {
 
 fn read_number<T: std::str::FromStr>(path: &Path) -> Result<T, ExecError> {
     let text = fs::read_to_string(path).map_err(ExecError::path("reading", path))?;
-    text.trim().parse().map_err(|_| ExecError::Parse {
-        path: path.to_owned(),
-    })
+    text.trim()
+        .parse()
+        .map_err(|_| ExecError::Parse { path: path.to_owned() })
 }
 
 fn count_cpus() -> Result<u32, ExecError> {
@@ -199,14 +196,7 @@ struct CgroupMounts {
 }
 
 /// Superblock options that are not controller names.
-const NON_CONTROLLER_OPTIONS: [&str; 6] = [
-    "rw",
-    "ro",
-    "xattr",
-    "noprefix",
-    "clone_children",
-    "cpuset_v2_mode",
-];
+const NON_CONTROLLER_OPTIONS: [&str; 6] = ["rw", "ro", "xattr", "noprefix", "clone_children", "cpuset_v2_mode"];
 
 /// Parses the cgroup mounts in `/proc/self/mountinfo`. A hierarchy that is mounted twice is listed once.
 fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
@@ -217,8 +207,7 @@ fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
         };
         let fields: Vec<&str> = before.split(' ').collect();
         let kind: Vec<&str> = after.split(' ').collect();
-        let (Some(root), Some(mount), [kind, _, options]) = (fields.get(3), fields.get(4), kind.as_slice())
-        else {
+        let (Some(root), Some(mount), [kind, _, options]) = (fields.get(3), fields.get(4), kind.as_slice()) else {
             continue;
         };
         let mount = unescape(mount);
@@ -226,8 +215,7 @@ fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
             "cgroup2" if *root == "/" && found.unified.is_none() => found.unified = Some(mount),
             "cgroup" if *root == "/" => {
                 let tree = hierarchy(options, mount);
-                let same =
-                    |other: &Hierarchy| other.controllers == tree.controllers && other.name == tree.name;
+                let same = |other: &Hierarchy| other.controllers == tree.controllers && other.name == tree.name;
                 if !found.hierarchies.iter().any(same) {
                     found.hierarchies.push(tree);
                 }
@@ -262,9 +250,7 @@ fn unescape(text: &str) -> PathBuf {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {
         plain.push_str(before);
-        let code = after
-            .get(..3)
-            .and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        let code = after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
         match code {
             Some(code) => {
                 plain.push(char::from(code));
@@ -297,10 +283,7 @@ mod tests {
     #[test]
     fn parses_hybrid_cgroup_mounts() {
         let found = parse_cgroup_mounts(HYBRID);
-        assert_eq!(
-            found.unified.as_deref(),
-            Some(Path::new("/sys/fs/cgroup/unified"))
-        );
+        assert_eq!(found.unified.as_deref(), Some(Path::new("/sys/fs/cgroup/unified")));
         let shown: Vec<_> = found
             .hierarchies
             .iter()
@@ -329,10 +312,7 @@ mod tests {
             ),
             (Some(1), Some(5), None)
         );
-        assert_eq!(
-            (count_range_list(""), count_range_list("0-4294967295")),
-            (None, None)
-        );
+        assert_eq!((count_range_list(""), count_range_list("0-4294967295")), (None, None));
     }
 
     #[test]

@@ -80,12 +80,7 @@ impl InRootPath {
     }
 
     /// Opens the path.
-    pub(crate) fn open(
-        &self,
-        root: BorrowedFd<'_>,
-        flags: OFlags,
-        links: SymlinkPolicy,
-    ) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open(&self, root: BorrowedFd<'_>, flags: OFlags, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
         open(root, self.relative(), flags, links)
     }
 
@@ -112,11 +107,7 @@ impl InRootPath {
     }
 
     /// Opens the file, creating it empty, with its parents, if it is missing.
-    pub(crate) fn open_or_create_file(
-        &self,
-        root: BorrowedFd<'_>,
-        links: SymlinkPolicy,
-    ) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open_or_create_file(&self, root: BorrowedFd<'_>, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
         const MODE: Mode = Mode::from_raw_mode(0o644);
         match self.open(root, OFlags::PATH, links) {
             Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.file(MODE),
@@ -182,8 +173,7 @@ mod tests {
         symlink(outside.path(), dir.path().join("out")).unwrap();
         symlink("/../../../etc", dir.path().join("up")).unwrap();
         fs::create_dir(dir.path().join("etc")).unwrap();
-        let created =
-            path("/up/made").open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot);
+        let created = path("/up/made").open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot);
         created.unwrap();
         assert!(dir.path().join("etc/made").is_dir());
         let error = path("/up/made")
@@ -222,10 +212,7 @@ mod tests {
         symlink("a", dir.path().join("b")).unwrap();
         symlink("nowhere", dir.path().join("c")).unwrap();
         let created = |text: &str, links| path(text).open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, links);
-        assert_eq!(
-            created("/a", SymlinkPolicy::FollowInRoot).unwrap_err(),
-            Errno::LOOP
-        );
+        assert_eq!(created("/a", SymlinkPolicy::FollowInRoot).unwrap_err(), Errno::LOOP);
         assert_eq!(created("/c/d", SymlinkPolicy::Reject).unwrap_err(), Errno::LOOP);
         assert!(!dir.path().join("nowhere").exists());
         let long = format!("/{}", "x/".repeat(2_100));

@@ -45,11 +45,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
             let text = format!("init: exec {}: {error}\n", program.to_string_lossy());
             let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
             let missing = error.kind() == std::io::ErrorKind::NotFound;
-            exit(if missing {
-                EXIT_NOT_FOUND
-            } else {
-                EXIT_NOT_EXECUTABLE
-            });
+            exit(if missing { EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE });
         }
     };
     set_foreground(child);

@@ -53,10 +53,7 @@ impl RunningKeeper {
         let number = Pid::from_raw(pid.cast_signed())?;
         let process = pidfd_open(number, PidfdFlags::empty()).ok()?;
         let proc_dir = PathBuf::from(format!("/proc/{pid}"));
-        let is_peer = ["pid", "user"]
-            .iter()
-            .all(|kind| shares_namespace(&proc_dir, kind))
-            && is_admin(&proc_dir);
+        let is_peer = ["pid", "user"].iter().all(|kind| shares_namespace(&proc_dir, kind)) && is_admin(&proc_dir);
         if !is_peer {
             return None;
         }

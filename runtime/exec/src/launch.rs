@@ -273,12 +273,7 @@ impl Launcher {
     ///
     /// # Errors
     /// Names the failed step and its cause. Completed steps are rolled back.
-    pub fn start(
-        &self,
-        plan: &Plan,
-        root: Root,
-        network: Option<PendingNetwork>,
-    ) -> Result<Started, LaunchError> {
+    pub fn start(&self, plan: &Plan, root: Root, network: Option<PendingNetwork>) -> Result<Started, LaunchError> {
         self.start_with_deadline(plan, root, network, None)
     }
 
@@ -331,11 +326,7 @@ impl Launcher {
     }
 
     /// Runs the host steps. If a shared bridge or nftables table was deleted, recreates it and retries.
-    fn prepare_host(
-        &self,
-        plan: &Plan,
-        network: Option<PendingNetwork>,
-    ) -> Result<HostResources, LaunchError> {
+    fn prepare_host(&self, plan: &Plan, network: Option<PendingNetwork>) -> Result<HostResources, LaunchError> {
         let run_steps = |network| {
             let result = host::run_steps(&plan.host, &self.published, network);
             result.inspect_err(|failed| self.undo(plan, failed.started))
@@ -348,11 +339,7 @@ impl Launcher {
             result => result,
         };
         result.map_err(|failed| LaunchError::Host {
-            step: plan
-                .host
-                .get(failed.index)
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            step: plan.host.get(failed.index).map(ToString::to_string).unwrap_or_default(),
             source: failed.source,
         })
     }
@@ -419,8 +406,7 @@ impl Launcher {
                     id: id(),
                     signal: SIGKILL,
                 });
-                if let Err(error) = killed.and_then(|()| connection.send(KeeperCommand::Forget { id: id() }))
-                {
+                if let Err(error) = killed.and_then(|()| connection.send(KeeperCommand::Forget { id: id() })) {
                     tracing::debug!(container = plan.id, %error, "cannot cancel a container start");
                 }
                 error.into()

@@ -59,8 +59,8 @@ pub use host::{CpuUsage, IoCount, MemoryUsage, PendingNetwork, Usage, write_file
 pub use host_info::{apparmor, detect_host_info};
 pub use keeper_discovery::{RunningKeeper, running_keepers};
 pub use launch::{
-    AdoptedContainer, AttachStreams, AttachedSocket, Exit, HostConfig, KeeperEvent, Launcher,
-    NetworkRepairState, Started,
+    AdoptedContainer, AttachStreams, AttachedSocket, Exit, HostConfig, KeeperEvent, Launcher, NetworkRepairState,
+    Started,
 };
 pub use log::{count_lines, count_newlines as line_ends, lines_before};
 pub use netlink::{BridgeConfig, NetworkError};

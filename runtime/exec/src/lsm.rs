@@ -77,11 +77,7 @@ impl LsmAttribute {
                 file => return write(file?.as_fd(), &self.value),
             }
         }
-        if self.optional {
-            Ok(())
-        } else {
-            Err(Errno::OPNOTSUPP)
-        }
+        if self.optional { Ok(()) } else { Err(Errno::OPNOTSUPP) }
     }
 }
 
@@ -103,11 +99,7 @@ impl AttributeFile {
 
 /// Labels a directory of the container.
 pub(crate) fn label_directory(path: &InRootPath, label: &CStr, stage: &Stage<'_>) -> Result<(), Errno> {
-    let directory = path.open(
-        stage.root,
-        OFlags::RDONLY | OFlags::DIRECTORY,
-        SymlinkPolicy::Reject,
-    )?;
+    let directory = path.open(stage.root, OFlags::RDONLY | OFlags::DIRECTORY, SymlinkPolicy::Reject)?;
     match rustix::fs::fsetxattr(&directory, SELINUX_XATTR, label.to_bytes(), XattrFlags::empty()) {
         // The file system does not support labels.
         Err(Errno::OPNOTSUPP) => Ok(()),

@@ -30,9 +30,8 @@ pub(crate) fn seal(file: &File) -> io::Result<()> {
 
 /// Whether a file has the seals that [`seal`] adds.
 pub(crate) fn is_sealed(file: &File) -> bool {
-    rustix::fs::fcntl_get_seals(file).is_ok_and(|seals| {
-        seals.contains(BASE_SEALS) && seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE)
-    })
+    rustix::fs::fcntl_get_seals(file)
+        .is_ok_and(|seals| seals.contains(BASE_SEALS) && seals.intersects(SealFlags::WRITE | SealFlags::FUTURE_WRITE))
 }
 
 fn seal_writes(file: &File) -> io::Result<()> {

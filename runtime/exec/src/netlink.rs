@@ -106,9 +106,7 @@ impl BridgeConfig {
 }
 
 pub(crate) fn mask(prefix_len: u8) -> u32 {
-    u32::MAX
-        .checked_shl(32 - u32::from(prefix_len.min(32)))
-        .unwrap_or(0)
+    u32::MAX.checked_shl(32 - u32::from(prefix_len.min(32))).unwrap_or(0)
 }
 
 pub(crate) fn masked(address: Ipv4Addr, prefix_len: u8) -> Ipv4Addr {
@@ -143,10 +141,7 @@ pub fn ensure_bridge(bridge: &BridgeConfig) -> Result<bool, NetworkError> {
 }
 
 /// Like [`ensure_bridge`], using cached host subnets.
-pub(crate) fn ensure_bridge_cached(
-    bridge: &BridgeConfig,
-    subnets: &mut HostSubnets,
-) -> Result<bool, NetworkError> {
+pub(crate) fn ensure_bridge_cached(bridge: &BridgeConfig, subnets: &mut HostSubnets) -> Result<bool, NetworkError> {
     bridge.check()?;
     let name = &bridge.name;
     let failed = || NetworkError::kernel(format!("creating the bridge {name:?}"));
@@ -176,12 +171,7 @@ pub(crate) fn ensure_bridge_cached(
     ready.map(|()| found.is_none())
 }
 
-fn set_bridge_up(
-    socket: &mut Socket,
-    bridge: &BridgeConfig,
-    index: u32,
-    ours: bool,
-) -> Result<(), NetworkError> {
+fn set_bridge_up(socket: &mut Socket, bridge: &BridgeConfig, index: u32, ours: bool) -> Result<(), NetworkError> {
     let name = &bridge.name;
     let failed = || NetworkError::kernel(format!("creating the bridge {name:?}"));
     if ours {
@@ -315,10 +305,7 @@ fn remove(name: &str, kind: &'static str) -> Result<(), NetworkError> {
 fn delete(socket: &mut Socket, link: &Link) -> Result<(), NetworkError> {
     match route::delete(socket, link.index) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
-        result => result.map_err(NetworkError::kernel(format!(
-            "removing the interface {:?}",
-            link.name
-        ))),
+        result => result.map_err(NetworkError::kernel(format!("removing the interface {:?}", link.name))),
     }
 }
 
@@ -344,11 +331,8 @@ fn index(socket: &mut Socket, name: &str) -> Result<u32, NetworkError> {
 }
 
 fn link_by_name(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
-    let found =
-        route::link(socket, name).map_err(NetworkError::kernel(format!("looking up interface {name:?}")))?;
-    found.ok_or_else(|| NetworkError::NoInterface {
-        name: name.to_owned(),
-    })
+    let found = route::link(socket, name).map_err(NetworkError::kernel(format!("looking up interface {name:?}")))?;
+    found.ok_or_else(|| NetworkError::NoInterface { name: name.to_owned() })
 }
 
 /// The bridge's source address for neighbour discovery, as in Docker. The kernel's own link-local address

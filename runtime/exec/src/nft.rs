@@ -19,9 +19,7 @@ use published::{ADDRESS_MAP, ADDRESS_MAP6, MAPS, WILDCARD_MAP, WILDCARD_MAP6};
 pub(crate) use redirect::{redirect_dns, redirect_services};
 use transaction::{Hook, TableOwner, Transaction, elements, open, owner};
 
-use crate::netlink::{
-    BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows,
-};
+use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows};
 
 /// The kernel allows longer table names, but this is enough to distinguish engines.
 const TABLE_NAME_LIMIT: usize = 64;
@@ -33,11 +31,7 @@ const POSTROUTING: Hook = hook("nat", 4, 100);
 const FORWARD: Hook = hook("filter", 2, 0);
 
 const fn hook(kind: &'static str, number: u32, priority: i32) -> Hook {
-    Hook {
-        kind,
-        number,
-        priority,
-    }
+    Hook { kind, number, priority }
 }
 
 /// Ensures that the table `inet TABLE` has rules for this bridge and that IP forwarding is on. Published
@@ -103,9 +97,7 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     }
     transaction
         .commit(&mut socket)
-        .map_err(NetworkError::kernel(format!(
-            "creating the nftables table {table:?}"
-        )))?;
+        .map_err(NetworkError::kernel(format!("creating the nftables table {table:?}")))?;
     forwarding::enable(&mut socket, &forwarding::IPV4)?;
     if rules::has_ipv6(networks) {
         forwarding::enable(&mut socket, &forwarding::IPV6)?;
@@ -119,12 +111,7 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
 /// When a netlink request fails.
 pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     let (before, new) = networks.split_at(networks.len().saturating_sub(1));
-    let is_known = |prefix| {
-        before
-            .chunks(1)
-            .rev()
-            .any(|one| sets::prefixes(one).contains(&prefix))
-    };
+    let is_known = |prefix| before.chunks(1).rev().any(|one| sets::prefixes(one).contains(&prefix));
     if !sets::prefixes(new).into_iter().all(is_known) {
         return ensure_networks(table, networks);
     }
@@ -147,10 +134,7 @@ pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(),
 pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
     let mut socket = open()?;
-    let wanted: usize = rules::chains(networks)
-        .iter()
-        .map(|(_, _, rules)| rules.len())
-        .sum();
+    let wanted: usize = rules::chains(networks).iter().map(|(_, _, rules)| rules.len()).sum();
     if transaction::count_rules(&mut socket, table).map_err(failed())? < wanted {
         return Ok(false);
     }
@@ -168,8 +152,7 @@ pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool,
 
 /// Whether the iptables `filter` table exists.
 pub(crate) fn has_filter(family: u8) -> Result<bool, NetworkError> {
-    transaction::has_filter(&mut open()?, family)
-        .map_err(NetworkError::kernel("looking up the table of iptables"))
+    transaction::has_filter(&mut open()?, family).map_err(NetworkError::kernel("looking up the table of iptables"))
 }
 
 /// The raw rules of any nftables table, including other programs'.
@@ -200,13 +183,9 @@ pub(crate) fn generation() -> Result<Option<u32>, NetworkError> {
 }
 
 fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, NetworkError> {
-    let found = owner(socket, table).map_err(NetworkError::kernel(format!(
-        "looking up nftables table {table:?}"
-    )))?;
+    let found = owner(socket, table).map_err(NetworkError::kernel(format!("looking up nftables table {table:?}")))?;
     match found {
-        TableOwner::Foreign => Err(NetworkError::TableTaken {
-            name: table.to_owned(),
-        }),
+        TableOwner::Foreign => Err(NetworkError::TableTaken { name: table.to_owned() }),
         TableOwner::Missing | TableOwner::Ours => Ok(found),
     }
 }
@@ -224,9 +203,7 @@ pub fn remove_table(table: &str) -> Result<(), NetworkError> {
             transaction.delete_table();
             transaction
                 .commit(&mut socket)
-                .map_err(NetworkError::kernel(format!(
-                    "removing the nftables table {table:?}"
-                )))?;
+                .map_err(NetworkError::kernel(format!("removing the nftables table {table:?}")))?;
         }
         TableOwner::Missing => {}
     }
@@ -274,11 +251,9 @@ fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
     if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EBUSY)) {
         let existing = list(&mut socket, table, &MAPS)?.into_iter();
         let existing: BTreeMap<_, PortForward> = existing.map(|port| (host_binding(&port), port)).collect();
-        let taken = ports.iter().find(|port| {
-            existing
-                .get(&host_binding(port))
-                .is_some_and(|other| other != *port)
-        });
+        let taken = ports
+            .iter()
+            .find(|port| existing.get(&host_binding(port)).is_some_and(|other| other != *port));
         if let Some(port) = taken {
             return Err(NetworkError::PortTaken {
                 address: port.host_address,
@@ -296,10 +271,7 @@ fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
     (port.protocol, port.host_address, port.host_port)
 }
 
-fn elements_for_map<'a>(
-    ports: impl Iterator<Item = &'a PortForward>,
-    map: &str,
-) -> Vec<transaction::Element> {
+fn elements_for_map<'a>(ports: impl Iterator<Item = &'a PortForward>, map: &str) -> Vec<transaction::Element> {
     ports
         .filter(|port| port.map().name == map)
         .map(PortForward::element)
@@ -327,11 +299,9 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
         for map in &maps {
             transaction.remove(map, &elements_for_map(batch.iter(), map.name));
         }
-        transaction
-            .commit(&mut socket)
-            .map_err(NetworkError::kernel(format!(
-                "unpublishing ports in the nftables table {table:?}"
-            )))?;
+        transaction.commit(&mut socket).map_err(NetworkError::kernel(format!(
+            "unpublishing ports in the nftables table {table:?}"
+        )))?;
     }
     Ok(())
 }
@@ -344,20 +314,16 @@ pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
     list(&mut open()?, table, &MAPS)
 }
 
-fn list(
-    socket: &mut Socket,
-    table: &str,
-    maps: &[&transaction::Map],
-) -> Result<Vec<PortForward>, NetworkError> {
+fn list(socket: &mut Socket, table: &str, maps: &[&transaction::Map]) -> Result<Vec<PortForward>, NetworkError> {
     let mut found = Vec::new();
     for map in maps {
         match elements(socket, table, map.name) {
             Ok(elements) => found.extend(elements.iter().filter_map(PortForward::read)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                return Err(NetworkError::kernel(format!(
-                    "listing the nftables table {table:?}"
-                ))(error));
+                return Err(NetworkError::kernel(format!("listing the nftables table {table:?}"))(
+                    error,
+                ));
             }
         }
     }

@@ -133,11 +133,7 @@ mod tests {
     use super::{RelaySocket, Reservation};
     use crate::netlink::{NetworkError, Protocol};
 
-    fn reserve(
-        protocol: Protocol,
-        address: impl Into<IpAddr>,
-        port: u16,
-    ) -> Result<Reservation, NetworkError> {
+    fn reserve(protocol: Protocol, address: impl Into<IpAddr>, port: u16) -> Result<Reservation, NetworkError> {
         super::reserve(protocol, address.into(), port)
     }
 
@@ -169,10 +165,7 @@ mod tests {
         let second = reserve(Protocol::Tcp, Ipv4Addr::UNSPECIFIED, first.port()).unwrap_err();
         assert_eq!(
             second.to_string(),
-            format!(
-                "Bind for 0.0.0.0:{} failed: port is already allocated",
-                first.port()
-            )
+            format!("Bind for 0.0.0.0:{} failed: port is already allocated", first.port())
         );
         assert!(matches!(second, NetworkError::PortTaken { .. }));
         TcpListener::bind((Ipv4Addr::LOCALHOST, first.port())).unwrap_err();

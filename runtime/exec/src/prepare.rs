@@ -272,9 +272,7 @@ pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPla
 /// The namespaces to create: all those that the plan does not share.
 pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
     let all = [Namespace::Processes, Namespace::Ipc, Namespace::Names];
-    let shared = all
-        .into_iter()
-        .filter(|kind| plan.shared_namespace(*kind).is_some());
+    let shared = all.into_iter().filter(|kind| plan.shared_namespace(*kind).is_some());
     shared.fold(Namespaces::CONTAINER, Namespaces::without)
 }
 
@@ -602,9 +600,7 @@ fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
         } else {
             FileType::CharacterDevice
         },
-        owner: node
-            .owner
-            .map(|(uid, gid)| (Uid::from_raw(uid), Gid::from_raw(gid))),
+        owner: node.owner.map(|(uid, gid)| (Uid::from_raw(uid), Gid::from_raw(gid))),
     })
 }
 
@@ -673,10 +669,7 @@ fn open_source(path: &Path, recursive: bool) -> Result<(OwnedFd, bool), PrepareF
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
     let source = open_tree(CWD, path, flags)?;
     let found = rustix::fs::fstat(&source)?;
-    Ok((
-        source,
-        FileType::from_raw_mode(found.st_mode) == FileType::Directory,
-    ))
+    Ok((source, FileType::from_raw_mode(found.st_mode) == FileType::Directory))
 }
 
 #[cfg(test)]

@@ -43,10 +43,7 @@ fn mount_of(path: &Path, mountinfo: &str) -> Option<(PathBuf, Vec<String>)> {
         let fields: Vec<&str> = line.split(' ').collect();
         let point = PathBuf::from(unescape(fields.get(4)?));
         let options = fields.iter().skip(6).take_while(|field| **field != "-");
-        Some((
-            point,
-            options.map(|option| (*option).to_owned()).collect::<Vec<_>>(),
-        ))
+        Some((point, options.map(|option| (*option).to_owned()).collect::<Vec<_>>()))
     };
     let all = mountinfo.lines().filter_map(line);
     let holding = all.filter(|(point, _)| path.starts_with(point));

@@ -49,8 +49,7 @@ impl PublishedRange {
             one == two || one.is_ipv4() == two.is_ipv4() && (one.is_unspecified() || two.is_unspecified());
         let first = self.first.host_port.max(other.first.host_port);
         let last = |range: &Self| range.first.host_port.saturating_add(range.more);
-        let ports_overlap =
-            first <= last(self).min(last(other)) && self.first.protocol == other.first.protocol;
+        let ports_overlap = first <= last(self).min(last(other)) && self.first.protocol == other.first.protocol;
         (addresses_overlap && ports_overlap).then_some(first)
     }
 }
@@ -93,8 +92,7 @@ impl PublishedPorts {
 
     /// As [`nft::unpublish_addresses`].
     pub(crate) fn unpublish_addresses(&self, addresses: &[IpAddr]) -> Result<(), NetworkError> {
-        self.lock()
-            .retain(|range| !addresses.contains(&range.first.address));
+        self.lock().retain(|range| !addresses.contains(&range.first.address));
         nft::unpublish_addresses(&self.table, addresses)
     }
 

@@ -50,18 +50,13 @@ pub(crate) struct Reexec {
 /// Whether other processes may be able to ptrace the stage: it execs into a container with `CAP_SYS_PTRACE`,
 /// or joins the PID namespace of a container whose capabilities are unknown.
 pub(crate) fn may_be_traced(plan: &Plan) -> bool {
-    let traces =
-        |step: &StageStep| matches!(step, StageStep::DropBounding { keep } if keep & SYS_PTRACE != 0);
+    let traces = |step: &StageStep| matches!(step, StageStep::DropBounding { keep } if keep & SYS_PTRACE != 0);
     let shares = matches!(plan.shared_namespace(Namespace::Processes), Some(Some(_)));
     shares || (plan.exec_target().is_some() && plan.stage.iter().any(traces))
 }
 
 impl Reexec {
-    pub(crate) fn new(
-        plan: BorrowedFd<'_>,
-        inputs: &PlanInputs,
-        (soft, hard): (u64, u64),
-    ) -> Result<Self, Errno> {
+    pub(crate) fn new(plan: BorrowedFd<'_>, inputs: &PlanInputs, (soft, hard): (u64, u64)) -> Result<Self, Errno> {
         let args = ["berth-keeper", "__keeper", STAGE_ARG].map(str::to_owned);
         let args = args.into_iter().chain([soft.to_string(), hard.to_string()]);
         let joined = inputs.joined.iter().map(|(_, process)| process);

@@ -231,11 +231,7 @@ pub(crate) fn chown_upper(layers: &RootLayers, users: &UserRemap) -> Result<(), 
     if found.st_uid != 0 {
         return Ok(());
     }
-    rustix::fs::chown(
-        &layers.upper,
-        Some(Uid::from_raw(user)),
-        Some(Gid::from_raw(group)),
-    )
+    rustix::fs::chown(&layers.upper, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))
 }
 
 fn mount(
@@ -283,9 +279,7 @@ fn kernel_version() -> (u32, u32) {
 /// On an I/O error.
 pub fn clear_volatile_marker(work: &Path) -> Result<(), ExecError> {
     match fs::remove_dir_all(work.join(VOLATILE_MARK)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(ExecError::path("preparing", work)(error))
-        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ExecError::path("preparing", work)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }

@@ -6,8 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dev, FileType, FsWord, Gid, Mode, OFlags, ResolveFlags, Uid};
 use rustix::io::Errno;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags,
-    UnmountFlags,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
 };
 use rustix::net::SendFlags;
 use rustix::pty::OpenptFlags;
@@ -86,11 +85,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::PivotRoot => pivot_root(stage),
         PreparedStep::ReadonlyRoot => read_only(stage.root, false),
         PreparedStep::NullInput => rustix::stdio::dup2_stdin(open_null(stage, OFlags::RDWR)?),
-        PreparedStep::Terminal {
-            rows,
-            columns,
-            console,
-        } => set_up_terminal(*rows, *columns, console.as_ref(), stage),
+        PreparedStep::Terminal { rows, columns, console } => set_up_terminal(*rows, *columns, console.as_ref(), stage),
         PreparedStep::Hostname(name) => rustix::system::sethostname(name),
         PreparedStep::Domainname(name) => rustix::system::setdomainname(name),
         PreparedStep::Sysctl { path, value } => set_sysctl(path.relative(), value, stage),
@@ -112,9 +107,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         }
         PreparedStep::WorkingDirectory { path, existing } => working_directory(path, *existing, stage),
         PreparedStep::ChownStdio(user) => chown_stdio(*user),
-        PreparedStep::Attributes(attributes) => {
-            attributes.iter().try_for_each(|attribute| attribute.set(stage))
-        }
+        PreparedStep::Attributes(attributes) => attributes.iter().try_for_each(|attribute| attribute.set(stage)),
         PreparedStep::FileLabel { path, label } => lsm::label_directory(path, label, stage),
         PreparedStep::NoNewPrivileges => rustix::thread::set_no_new_privs(true),
         PreparedStep::Seccomp(filter) => filter.load(),
@@ -188,9 +181,7 @@ fn new_mount(mount: &Mount, stage: &mut Stage<'_>) -> Result<(), Errno> {
     } else {
         SymlinkPolicy::FollowInRoot
     };
-    let target = mount
-        .target
-        .open_or_create_dir(stage.root, DIRECTORY_MODE, links)?;
+    let target = mount.target.open_or_create_dir(stage.root, DIRECTORY_MODE, links)?;
     attach(&created, &target)?;
     if mount.kind.as_c_str() == PROC && stage.procfs.is_none() {
         stage.procfs = Some(created);
@@ -260,11 +251,7 @@ fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Errno> {
 fn open_null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC;
     let null = rustix::fs::openat2(stage.root, c"dev/null", flags, Mode::empty(), RESOLVE_STRICT)?;
-    if is_null(&null)? {
-        Ok(null)
-    } else {
-        Err(Errno::NODEV)
-    }
+    if is_null(&null)? { Ok(null) } else { Err(Errno::NODEV) }
 }
 
 fn is_null(file: impl AsFd) -> Result<bool, Errno> {
@@ -278,12 +265,7 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
 }
 
 /// Creates a PTY in the container's devpts and sends the master to the keeper.
-fn set_up_terminal(
-    rows: u16,
-    columns: u16,
-    console: Option<&InRootPath>,
-    stage: &mut Stage<'_>,
-) -> Result<(), Errno> {
+fn set_up_terminal(rows: u16, columns: u16, console: Option<&InRootPath>, stage: &mut Stage<'_>) -> Result<(), Errno> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let master = rustix::fs::openat2(stage.root, c"dev/pts/ptmx", flags, Mode::empty(), RESOLVE_STRICT)?;
     // Verify that the container has not replaced `ptmx`.
@@ -392,8 +374,7 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> R
     const INSIDE: ResolveFlags = ResolveFlags::BENEATH
         .union(ResolveFlags::NO_SYMLINKS)
         .union(ResolveFlags::NO_XDEV);
-    let open =
-        |procfs: &OwnedFd| rustix::fs::openat2(procfs, path, access | OFlags::CLOEXEC, Mode::empty(), INSIDE);
+    let open = |procfs: &OwnedFd| rustix::fs::openat2(procfs, path, access | OFlags::CLOEXEC, Mode::empty(), INSIDE);
     match stage.procfs.as_ref().map(open) {
         // Use a fresh procfs if there is none yet or a container mount covers the path.
         None | Some(Err(Errno::XDEV)) => {
@@ -414,8 +395,7 @@ fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd
 
 /// Creates a detached bind mount of an open path.
 fn copy_mount(source: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
-    let mut flags =
-        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
+    let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
     rustix::mount::open_tree(source, c"", flags)
 }
@@ -429,11 +409,7 @@ fn readonly_path(path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
     attach(&copy, &target)
 }
 
-fn mask_path(
-    path: &InRootPath,
-    options: &[(CString, Option<CString>)],
-    stage: &mut Stage<'_>,
-) -> Result<(), Errno> {
+fn mask_path(path: &InRootPath, options: &[(CString, Option<CString>)], stage: &mut Stage<'_>) -> Result<(), Errno> {
     let Some(target) = open_if_exists(path, stage)? else {
         return Ok(());
     };
@@ -480,11 +456,7 @@ fn working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Re
 
 /// Chowns the standard streams to the user. Skips `/dev/null` and streams that cannot be chowned.
 fn chown_stdio(user: Uid) -> Result<(), Errno> {
-    let (stdin, stdout, stderr) = (
-        rustix::stdio::stdin(),
-        rustix::stdio::stdout(),
-        rustix::stdio::stderr(),
-    );
+    let (stdin, stdout, stderr) = (rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr());
     for stream in [stdin, stdout, stderr] {
         if is_null(stream)? {
             continue;

@@ -19,16 +19,12 @@ pub type ServiceSocket = (ServicePort, RelaySocket);
 ///
 /// # Errors
 /// When a system call fails.
-pub fn open_services(
-    namespace: BorrowedFd<'_>,
-    ports: &[ServicePort],
-) -> Result<Vec<ServiceSocket>, NetworkError> {
+pub fn open_services(namespace: BorrowedFd<'_>, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, NetworkError> {
     in_namespace(namespace, || {
         let (mut sockets, mut forwards) = (Vec::new(), Vec::new());
         for port in ports {
             let opened = open(port);
-            let (socket, at) =
-                opened.map_err(NetworkError::kernel("opening a socket for a linked service"))?;
+            let (socket, at) = opened.map_err(NetworkError::kernel("opening a socket for a linked service"))?;
             forwards.push(PortForward {
                 protocol: protocol_of(port.protocol),
                 host_address: port.address.into(),

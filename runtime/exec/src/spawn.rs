@@ -45,11 +45,7 @@ impl UnblockedCommand<'_> {
             }
         }
         let program = CString::new(self.program.as_encoded_bytes())?;
-        let args: Result<Vec<CString>, _> = self
-            .args
-            .into_iter()
-            .map(|arg| CString::new(arg.into_vec()))
-            .collect();
+        let args: Result<Vec<CString>, _> = self.args.into_iter().map(|arg| CString::new(arg.into_vec())).collect();
         let mut args = args?;
         args.insert(0, program.clone());
         let variables: Result<Vec<CString>, _> = std::env::vars_os()

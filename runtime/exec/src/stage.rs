@@ -140,10 +140,7 @@ pub(crate) fn install_streams(launch: &Launch) -> Result<(), Errno> {
 fn check_keeper_alive() -> Result<(), Errno> {
     let report = sys::static_fd(REPORT_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
-    let now = Timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
     rustix::event::poll(&mut waiting, Some(&now))?;
     if waiting[0].revents().is_empty() {
         Ok(())
@@ -221,9 +218,7 @@ fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
         return Err(Errno::NODEV);
     }
     // Restore the standard mount flags, in case the other container changed them.
-    let set = MountAttrFlags::MOUNT_ATTR_NOSUID
-        | MountAttrFlags::MOUNT_ATTR_NODEV
-        | MountAttrFlags::MOUNT_ATTR_NOEXEC;
+    let set = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOEXEC;
     let (set, clear) = (set.bits(), MountAttrFlags::MOUNT_ATTR_RDONLY.bits());
     sys::set_mount_attributes(procfs.as_fd(), false, set.into(), clear.into(), 0)?;
     Ok(procfs)

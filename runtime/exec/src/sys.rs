@@ -31,10 +31,7 @@ const HOLDER_STACK_BYTES: usize = 64 * 1024;
 const STACK_ALIGNMENT: usize = 16;
 
 /// Maximum lifetime of a namespace holder. It is normally killed as soon as its namespaces are open.
-const HOLDER_TIMEOUT: Timespec = Timespec {
-    tv_sec: 10,
-    tv_nsec: 0,
-};
+const HOLDER_TIMEOUT: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 
 /// The exit status of a stage that could not even report its failure.
 pub(crate) const STAGE_FAILED: c_int = 125;
@@ -119,10 +116,7 @@ pub(crate) struct NamespaceHolder {
 
 impl NamespaceHolder {
     /// Spawns a holder process in new namespaces.
-    #[allow(
-        clippy::cast_possible_truncation,
-        reason = "the flags of namespaces are below 2^31"
-    )]
+    #[allow(clippy::cast_possible_truncation, reason = "the flags of namespaces are below 2^31")]
     pub(crate) fn new(namespaces: Namespaces) -> Result<Self, Errno> {
         let mut stack = vec![0_u8; HOLDER_STACK_BYTES].into_boxed_slice();
         let mut pidfd: c_int = -1;
@@ -366,15 +360,8 @@ pub(crate) fn has_syscall(call: Probe) -> bool {
                 0,
             ),
             Probe::CloseRange => libc::syscall(libc::SYS_close_range, c_uint::MAX, 0, 0),
-            Probe::PidfdSendSignal => {
-                libc::syscall(libc::SYS_pidfd_send_signal, -1, 0, ptr::null::<u64>(), 0)
-            }
-            Probe::Seccomp => libc::syscall(
-                libc::SYS_seccomp,
-                libc::SECCOMP_SET_MODE_FILTER,
-                0,
-                ptr::null::<u64>(),
-            ),
+            Probe::PidfdSendSignal => libc::syscall(libc::SYS_pidfd_send_signal, -1, 0, ptr::null::<u64>(), 0),
+            Probe::Seccomp => libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, ptr::null::<u64>()),
         }
     };
     result >= 0 || last_error() != Errno::NOSYS
@@ -504,15 +491,7 @@ pub(crate) fn join_session_keyring(name: &CStr) -> Result<(), Errno> {
 pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno> {
     let limit = [soft, hard];
     // SAFETY: `limit` matches `struct rlimit64` and outlives the call. The old-limit pointer is null.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_prlimit64,
-            0,
-            resource,
-            limit.as_ptr(),
-            ptr::null::<u64>(),
-        )
-    };
+    let result = unsafe { libc::syscall(libc::SYS_prlimit64, 0, resource, limit.as_ptr(), ptr::null::<u64>()) };
     check(result).map(drop)
 }
 
@@ -520,10 +499,7 @@ pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno
 /// arena then keeps old responses outside the memory budget. Call it before starting a thread.
 pub fn unmap_large_buffers() {
     #[cfg(target_env = "gnu")]
-    for (option, bytes) in [
-        (libc::M_MMAP_THRESHOLD, 4 << 20),
-        (libc::M_TRIM_THRESHOLD, 8 << 20),
-    ] {
+    for (option, bytes) in [(libc::M_MMAP_THRESHOLD, 4 << 20), (libc::M_TRIM_THRESHOLD, 8 << 20)] {
         // SAFETY: the call takes two integers and only changes a setting of the allocator.
         unsafe { libc::mallopt(option, bytes) };
     }
@@ -580,10 +556,7 @@ pub(crate) struct Instruction {
 }
 
 /// Loads a BPF device filter and attaches it to a cgroup, alongside any existing programs.
-pub(crate) fn bpf_attach_device_program(
-    cgroup: BorrowedFd<'_>,
-    program: &[Instruction],
-) -> Result<(), Errno> {
+pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[Instruction]) -> Result<(), Errno> {
     const PROG_LOAD: c_int = 5;
     const PROG_ATTACH: c_int = 8;
     const TYPE_CGROUP_DEVICE: u32 = 15;
@@ -600,8 +573,7 @@ pub(crate) fn bpf_attach_device_program(
         0,
     ];
     // SAFETY: the pointers in the struct are valid, and their targets outlive the call.
-    let loaded =
-        check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
+    let loaded = check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
     let number = c_int::try_from(loaded).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel returned a new descriptor with no other owner.
     let loaded = unsafe { OwnedFd::from_raw_fd(number) };

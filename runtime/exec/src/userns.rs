@@ -160,10 +160,7 @@ mod tests {
     fn check_layer(mount: impl FnOnce(&RootLayers, &UserRemap) -> Root) {
         let dir = tempfile::tempdir().unwrap();
         let users = UserRemap::open(map(), dir.path()).unwrap();
-        assert!(
-            fs::read_dir(dir.path()).unwrap().next().is_none(),
-            "nothing is left"
-        );
+        assert!(fs::read_dir(dir.path()).unwrap().next().is_none(), "nothing is left");
         let path = |name: &str| dir.path().join(name);
         for name in ["lower", "upper", "work"] {
             fs::create_dir(path(name)).unwrap();

@@ -109,12 +109,7 @@ fn attempt(stage: &str, operation: &str, target: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn perform(
-    operation: &str,
-    target: &str,
-    own: &File,
-    (near, far): (&UnixStream, &UnixStream),
-) -> io::Result<String> {
+fn perform(operation: &str, target: &str, own: &File, (near, far): (&UnixStream, &UnixStream)) -> io::Result<String> {
     let none = String::new();
     let stream = |flags| socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     match operation {
@@ -243,10 +238,7 @@ fn seccomp_allows_only_socket_io() {
         "program",
         "limits",
     ] {
-        check(
-            SandboxLevel::Sealed,
-            &[(operation, "127.0.0.1:1", failed(Errno::PERM))],
-        );
+        check(SandboxLevel::Sealed, &[(operation, "127.0.0.1:1", failed(Errno::PERM))]);
     }
     check(SandboxLevel::Sealed, &[("open", "/", failed(Errno::PERM))]);
 }

@@ -114,12 +114,7 @@ impl<R: Read> Archive<R> {
         }
     }
 
-    fn entry(
-        &mut self,
-        header: &[u8; BLOCK],
-        size: u64,
-        extensions: Extensions,
-    ) -> Result<Entry, ArchiveError> {
+    fn entry(&mut self, header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<Entry, ArchiveError> {
         let (mut entry, pax_sparse) = entry(header, size, extensions)?;
         let old = (header[156] == b'S')
             .then(|| self.parts_in_headers(header))
@@ -169,9 +164,7 @@ impl<R: Read> Archive<R> {
         }
         self.start_content(size);
         let mut bytes = Vec::new();
-        self.content()
-            .read_to_end(&mut bytes)
-            .map_err(ArchiveError::Read)?;
+        self.content().read_to_end(&mut bytes).map_err(ArchiveError::Read)?;
         Ok(bytes)
     }
 
@@ -222,10 +215,7 @@ impl<R: Read> Read for Content<'_, R> {
         }
         let length = (&mut archive.reader).take(archive.remaining).read(buffer)?;
         if length == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "it ends within an entry",
-            ));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends within an entry"));
         }
         archive.remaining -= length as u64;
         Ok(length)
@@ -239,18 +229,13 @@ impl Extensions {
 }
 
 fn truncated() -> ArchiveError {
-    ArchiveError::Read(io::Error::new(
-        io::ErrorKind::UnexpectedEof,
-        "it ends within an entry",
-    ))
+    ArchiveError::Read(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends within an entry"))
 }
 
 fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
     match slot.replace(value) {
         None => Ok(()),
-        Some(_) => Err(ArchiveError::Header(
-            "two extension headers of one kind for one entry",
-        )),
+        Some(_) => Err(ArchiveError::Header("two extension headers of one kind for one entry")),
     }
 }
 
@@ -267,11 +252,7 @@ fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
     }
 }
 
-fn entry(
-    header: &[u8; BLOCK],
-    size: u64,
-    extensions: Extensions,
-) -> Result<(Entry, PaxSparse), ArchiveError> {
+fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Entry, PaxSparse), ArchiveError> {
     let records = extensions.records.unwrap_or_default();
     let record = |name: &str| {
         records
@@ -291,9 +272,7 @@ fn entry(
     )?;
     let kind = kind(header[156], &path);
     if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, Kind::File)) {
-        return Err(ArchiveError::Header(
-            "a sparse map for an entry that is not a file",
-        ));
+        return Err(ArchiveError::Header("a sparse map for an entry that is not a file"));
     }
     let size = effective_size(record("size"), size)?;
     if size != 0 && !matches!(kind, Kind::File | Kind::Unknown) {
@@ -350,11 +329,7 @@ fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveErr
 }
 
 /// Chooses the name from the PAX record, the GNU long name or the header. The first two must agree.
-fn resolved_name(
-    record: Option<&Vec<u8>>,
-    long: Option<Vec<u8>>,
-    short: Vec<u8>,
-) -> Result<Vec<u8>, ArchiveError> {
+fn resolved_name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>) -> Result<Vec<u8>, ArchiveError> {
     let name = match (record, long) {
         (Some(record), Some(long)) if *record != long => {
             return Err(ArchiveError::Header("two names for one entry"));
@@ -420,11 +395,9 @@ fn signed(field: &[u8]) -> Result<i64, ArchiveError> {
     if field[0] & 0x80 != 0 {
         let negative = field[0] & 0x40 != 0;
         let first = if negative { field[0] } else { field[0] & 0x7f };
-        let rest = field[1..]
-            .iter()
-            .fold(i128::from(first.cast_signed()), |value, byte| {
-                value.saturating_mul(256).saturating_add(i128::from(*byte))
-            });
+        let rest = field[1..].iter().fold(i128::from(first.cast_signed()), |value, byte| {
+            value.saturating_mul(256).saturating_add(i128::from(*byte))
+        });
         return i64::try_from(rest).map_err(|_| BAD_NUMBER);
     }
     let is_blank = |byte: &u8| matches!(*byte, b' ' | 0);
@@ -510,13 +483,10 @@ fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
 
 /// Rejects global PAX records that would affect entries, since only some readers apply them.
 fn reject_global_records(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), ArchiveError> {
-    let matters = |key: &[u8]| {
-        matches!(key, b"path" | b"linkpath" | b"size" | b"uid" | b"gid") || key.starts_with(b"GNU.")
-    };
+    let matters =
+        |key: &[u8]| matches!(key, b"path" | b"linkpath" | b"size" | b"uid" | b"gid") || key.starts_with(b"GNU.");
     if records.iter().any(|(key, _)| matters(key)) {
-        return Err(ArchiveError::Header(
-            "a global extension header that changes entries",
-        ));
+        return Err(ArchiveError::Header("a global extension header that changes entries"));
     }
     Ok(())
 }

@@ -146,12 +146,7 @@ impl ImageStore {
 /// Builds the image unless it exists and came from the same executable. A user's image with the same name is
 /// not replaced.
 fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
-    let failed = || {
-        ImageError::io(format!(
-            "creating the image {:?} from {executable:?}",
-            name.familiar()
-        ))
-    };
+    let failed = || ImageError::io(format!("creating the image {:?} from {executable:?}", name.familiar()));
     let origin = origin(executable).map_err(failed())?;
     if let Some(image) = store.image_by_name(name) {
         let from = image.config.labels.get(ORIGIN_LABEL);

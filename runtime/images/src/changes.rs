@@ -49,12 +49,7 @@ pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), 
 ///
 /// # Errors
 /// If the instruction is malformed or cannot be applied to an existing image.
-pub fn change(
-    config: &mut ImageConfig,
-    line: &str,
-    arguments: &[String],
-    escape: char,
-) -> Result<(), ChangeError> {
+pub fn change(config: &mut ImageConfig, line: &str, arguments: &[String], escape: char) -> Result<(), ChangeError> {
     let (name, text) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let text = text.trim();
     let variables = [arguments, config.env.as_slice()].concat();
@@ -156,26 +151,17 @@ pub fn expand_heredoc(text: &str, variables: &[String]) -> Result<String, &'stat
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// Parses a command: a JSON array is exec form, anything else is shell form.
-fn parse_command(
-    instruction: &'static str,
-    text: &str,
-    shell: Option<&[String]>,
-) -> Result<Words, ChangeError> {
+fn parse_command(instruction: &'static str, text: &str, shell: Option<&[String]>) -> Result<Words, ChangeError> {
     if text.is_empty() {
         return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
-    Ok(Words(
-        json_list(text).unwrap_or_else(|| shell_command(text, shell)),
-    ))
+    Ok(Words(json_list(text).unwrap_or_else(|| shell_command(text, shell))))
 }
 
 /// Builds the argv that runs `text` in a shell.
 #[must_use]
 pub fn shell_command(text: &str, shell: Option<&[String]>) -> Vec<String> {
-    let mut argv = shell.map_or_else(
-        || DEFAULT_SHELL.map(ToOwned::to_owned).to_vec(),
-        <[String]>::to_vec,
-    );
+    let mut argv = shell.map_or_else(|| DEFAULT_SHELL.map(ToOwned::to_owned).to_vec(), <[String]>::to_vec);
     argv.push(text.to_owned());
     argv
 }
@@ -204,11 +190,7 @@ fn parse_arg_strings(
 }
 
 /// Parses `text` as a single argument, keeping whitespace. It may expand to an empty string.
-fn parse_single_arg(
-    instruction: &'static str,
-    text: &str,
-    scope: ExpansionScope<'_>,
-) -> Result<String, ChangeError> {
+fn parse_single_arg(instruction: &'static str, text: &str, scope: ExpansionScope<'_>) -> Result<String, ChangeError> {
     if text.is_empty() {
         return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
@@ -229,18 +211,13 @@ fn parse_key_values(
         let (key, value) = text
             .split_once(char::is_whitespace)
             .ok_or_else(|| invalid_arguments(instruction, "KEY=VALUE is required", text))?;
-        let value = single_token(value.trim(), scope)
-            .map_err(|reason| invalid_arguments(instruction, reason, text))?;
+        let value = single_token(value.trim(), scope).map_err(|reason| invalid_arguments(instruction, reason, text))?;
         return Ok(vec![(key.to_owned(), value)]);
     }
     args.into_iter()
         .map(|word| match word.equals_offset {
             Some(at) if at > 0 => Ok((word.text[..at].to_owned(), word.text[at + 1..].to_owned())),
-            Some(_) | None => Err(invalid_arguments(
-                instruction,
-                "KEY=VALUE is required",
-                &word.text,
-            )),
+            Some(_) | None => Err(invalid_arguments(instruction, "KEY=VALUE is required", &word.text)),
         })
         .collect()
 }
@@ -301,16 +278,10 @@ fn resolve_workdir(current: &str, path: &str) -> String {
 }
 
 fn on_build(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
-    let trigger = text
-        .split_whitespace()
-        .next()
-        .unwrap_or_default()
-        .to_ascii_uppercase();
+    let trigger = text.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     match trigger.as_str() {
         "" => Err(invalid_arguments("ONBUILD", "arguments are missing", text)),
-        "ONBUILD" | "FROM" | "MAINTAINER" => {
-            Err(invalid_arguments("ONBUILD", "not allowed as a trigger", text))
-        }
+        "ONBUILD" | "FROM" | "MAINTAINER" => Err(invalid_arguments("ONBUILD", "not allowed as a trigger", text)),
         _ => {
             config.on_build.get_or_insert_default().push(text.to_owned());
             Ok(())

@@ -34,9 +34,7 @@ pub(crate) enum Compression {
 pub(crate) type DecompressedReader<'a> = Box<dyn Read + Send + 'a>;
 
 /// Detects the compression format and returns a decompressing reader.
-pub(crate) fn decompress<'a>(
-    mut source: impl Read + Send + 'a,
-) -> io::Result<(Compression, DecompressedReader<'a>)> {
+pub(crate) fn decompress<'a>(mut source: impl Read + Send + 'a) -> io::Result<(Compression, DecompressedReader<'a>)> {
     let magic = read_magic(&mut source)?;
     let compression = match magic.as_slice() {
         [0x1f, 0x8b, ..] => Compression::Gzip,
@@ -92,10 +90,7 @@ impl<R: Read> ZstdReader<R> {
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.reset(&mut self.source) {
                 Ok(()) => return Ok(true),
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                    length,
-                    ..
-                })) => {
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
                     io::copy(&mut (&mut self.source).take(length.into()), &mut io::sink())?;
                 }
                 Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
@@ -128,10 +123,7 @@ impl<R: Read> Read for ZstdReader<R> {
 }
 
 /// Reads `source` on a background thread while `consume` processes the data.
-pub(crate) fn with_read_ahead<T>(
-    mut source: impl Read + Send,
-    consume: impl FnOnce(ReadAheadReader) -> T,
-) -> T {
+pub(crate) fn with_read_ahead<T>(mut source: impl Read + Send, consume: impl FnOnce(ReadAheadReader) -> T) -> T {
     let (sender, chunks) = sync_channel(READ_AHEAD_CHUNKS);
     std::thread::scope(|scope| {
         scope.spawn(move || read_ahead(&mut source, &sender));

@@ -42,12 +42,7 @@ impl CopyFilter {
         self.exclude_recursive(directory, "", ignored)
     }
 
-    fn exclude_recursive(
-        &mut self,
-        directory: &OwnedFd,
-        prefix: &str,
-        ignored: &IgnoreRules,
-    ) -> io::Result<()> {
+    fn exclude_recursive(&mut self, directory: &OwnedFd, prefix: &str, ignored: &IgnoreRules) -> io::Result<()> {
         for name in matching_names(directory, "*")? {
             let path = format!("{prefix}{}", name.to_string_lossy());
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::RDONLY | OFlags::CLOEXEC;

@@ -111,8 +111,7 @@ impl ImageStore {
         );
         let result = result.and_then(|layer| {
             let parent = self.document(image)?;
-            let document =
-                ConfigDocument::child_of(&parent, config, (comment, author, created_by), &layer.diff_id);
+            let document = ConfigDocument::child_of(&parent, config, (comment, author, created_by), &layer.diff_id);
             self.add_layer_and_image(&temp_dir, layer, reference, document)
         });
         self.remove_temp(&temp_dir);
@@ -211,10 +210,7 @@ mod tests {
         let layers = [temp_dir.path().join("top"), temp_dir.path().join("low")];
         let mut found = scan_upper_layer(&temp_dir.path().join("upper"), &layers).unwrap();
         found.sort_by(|one, other| one.path.cmp(&other.path));
-        let shown: Vec<String> = found
-            .iter()
-            .map(|one| format!("{:?} {}", one.kind, one.path))
-            .collect();
+        let shown: Vec<String> = found.iter().map(|one| format!("{:?} {}", one.kind, one.path)).collect();
         assert_eq!(
             shown,
             [

@@ -20,6 +20,7 @@ pub fn check_free_space(file: impl AsFd) -> io::Result<()> {
     if stats.f_bavail.saturating_mul(stats.f_frsize) >= MIN_FREE_BYTES {
         return Ok(());
     }
-    let reason = "less than 1 GiB is free on the image disk, and that is reserved for containers: remove images or containers";
+    let reason =
+        "less than 1 GiB is free on the image disk, and that is reserved for containers: remove images or containers";
     Err(io::Error::new(io::ErrorKind::StorageFull, reason))
 }

@@ -207,12 +207,7 @@ impl Dockerfile {
         let mut lines = Lines::new(text, directives.escape);
         let mut instructions = Vec::new();
         while let Some((line, logical_line)) = lines.next_logical_line() {
-            instructions.push(parse_instruction(
-                line,
-                &logical_line,
-                &mut lines,
-                directives.escape,
-            )?);
+            instructions.push(parse_instruction(line, &logical_line, &mut lines, directives.escape)?);
         }
         if instructions.is_empty() {
             return Err(DockerfileError {
@@ -237,16 +232,12 @@ impl Dockerfile {
             let is_unknown = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
             let mut documents = instruction.heredocs.iter();
             instruction.keyword != Keyword::Maintainer
-                && (is_unknown(&instruction.arguments)
-                    || documents.any(|document| is_unknown(&document.content)))
+                && (is_unknown(&instruction.arguments) || documents.any(|document| is_unknown(&document.content)))
         });
         match unknown {
             Some(instruction) => Err(DockerfileError {
                 line: instruction.line,
-                reason: format!(
-                    "{} contains invalid UTF-8: save the file as UTF-8",
-                    instruction.keyword
-                ),
+                reason: format!("{} contains invalid UTF-8: save the file as UTF-8", instruction.keyword),
             }),
             None => Ok(read),
         }
@@ -299,11 +290,7 @@ fn parse_instruction(
     if let Some(reason) = arguments_error(keyword, rest, escape) {
         return Err(failed(format!("{keyword}: {reason}")));
     }
-    let nested = rest
-        .split_whitespace()
-        .next()
-        .unwrap_or_default()
-        .parse::<Keyword>();
+    let nested = rest.split_whitespace().next().unwrap_or_default().parse::<Keyword>();
     let trigger_accepts_heredocs = keyword == Keyword::OnBuild && nested.is_ok_and(Keyword::accepts_heredocs);
     let documents = if (keyword.accepts_heredocs() || trigger_accepts_heredocs) && json_list(rest).is_none() {
         read_heredocs(rest, lines, escape).map_err(failed)?

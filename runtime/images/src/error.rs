@@ -52,9 +52,7 @@ pub enum ImageError {
         forcible: bool,
     },
     /// The image has several names.
-    #[error(
-        "conflict: unable to delete {id} (must be forced) - image is referenced in multiple repositories"
-    )]
+    #[error("conflict: unable to delete {id} (must be forced) - image is referenced in multiple repositories")]
     MultipleReferences {
         /// The short id of the image.
         id: String,
@@ -160,10 +158,9 @@ impl ImageError {
                 | ArchiveError::EntryRejected { .. }
                 | ArchiveError::Limit(_) => ImageErrorKind::BadRequest,
             },
-            Self::Format { .. }
-            | Self::CorruptNamesFile { .. }
-            | Self::LayerMissing { .. }
-            | Self::Io { .. } => ImageErrorKind::Internal,
+            Self::Format { .. } | Self::CorruptNamesFile { .. } | Self::LayerMissing { .. } | Self::Io { .. } => {
+                ImageErrorKind::Internal
+            }
         }
     }
 
@@ -172,10 +169,7 @@ impl ImageError {
     #[must_use]
     pub fn is_content_error(&self) -> bool {
         match self {
-            Self::Digest(_)
-            | Self::InvalidImage(_)
-            | Self::NoMatchingPlatform(_)
-            | Self::DigestMismatch { .. } => true,
+            Self::Digest(_) | Self::InvalidImage(_) | Self::NoMatchingPlatform(_) | Self::DigestMismatch { .. } => true,
             Self::Archive(error) => match error {
                 // Decompression errors have no errno.
                 ArchiveError::Read(source) => source.raw_os_error().is_none(),
@@ -231,9 +225,7 @@ pub enum ArchiveError {
     #[error("cannot be read: {0}")]
     Read(#[source] io::Error),
     /// The archive is `docker save` output, not a root filesystem.
-    #[error(
-        "it holds images, not the files of one: docker export CONTAINER makes an archive that can be imported"
-    )]
+    #[error("it holds images, not the files of one: docker export CONTAINER makes an archive that can be imported")]
     DockerSaveArchive,
     /// A tar header is malformed.
     #[error("{0}")]

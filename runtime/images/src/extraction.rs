@@ -31,11 +31,7 @@ pub struct ExtractOptions {
 ///
 /// # Errors
 /// If the archive is rejected or a write fails. Files already extracted are kept.
-pub fn extract(
-    reader: impl Read + Send,
-    directory: OwnedFd,
-    options: ExtractOptions,
-) -> Result<(), ArchiveError> {
+pub fn extract(reader: impl Read + Send, directory: OwnedFd, options: ExtractOptions) -> Result<(), ArchiveError> {
     unpack_files(
         reader,
         directory,
@@ -97,8 +93,7 @@ pub(crate) fn pipe_archive<T, E>(
 ) -> Result<T, E> {
     let (reader, mut writer) = io::pipe().map_err(&failed)?;
     std::thread::scope(|scope| {
-        let packing =
-            scope.spawn(move || pack(&mut io::BufWriter::with_capacity(PIPE_BUFFER_BYTES, &mut writer)));
+        let packing = scope.spawn(move || pack(&mut io::BufWriter::with_capacity(PIPE_BUFFER_BYTES, &mut writer)));
         let unpacked = unpack(reader);
         let packed = packing
             .join()

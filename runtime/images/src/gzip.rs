@@ -85,9 +85,7 @@ impl<W: Write> GzipWriter<W> {
         inner.write_all(&GZIP_HEADER)?;
         Ok(Self {
             inner,
-            max_workers: thread::available_parallelism()
-                .map_or(1, usize::from)
-                .min(MAX_WORKERS),
+            max_workers: thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS),
             workers: Vec::new(),
             in_flight: VecDeque::new(),
             next_worker: 0,
@@ -133,10 +131,7 @@ impl<W: Write> GzipWriter<W> {
         let Some(worker) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        let compressed = self.workers[worker]
-            .compressed
-            .recv()
-            .map_err(|_| worker_failed())??;
+        let compressed = self.workers[worker].compressed.recv().map_err(|_| worker_failed())??;
         self.crc.combine(&compressed.crc);
         self.inner.write_all(&compressed.bytes)
     }

@@ -97,17 +97,8 @@ mod tests {
     fn maps_owners_between_host_and_container() {
         assert_eq!(IDS.to_container(100_000, 200_007), (0, 7));
         assert_eq!(IDS.to_container(165_535, 269_999), (65_535, 69_999));
-        for (user, group) in [
-            (0, 0),
-            (99_999, 199_999),
-            (165_536, 270_000),
-            (u32::MAX, u32::MAX),
-        ] {
-            assert_eq!(
-                IDS.to_container(user, group),
-                (OVERFLOW_ID, OVERFLOW_ID),
-                "{user}"
-            );
+        for (user, group) in [(0, 0), (99_999, 199_999), (165_536, 270_000), (u32::MAX, u32::MAX)] {
+            assert_eq!(IDS.to_container(user, group), (OVERFLOW_ID, OVERFLOW_ID), "{user}");
         }
         assert_eq!(IDS.to_host(0, 7), Some((100_000, 200_007)));
         assert_eq!(IDS.to_host(65_536, 0), None);
@@ -120,12 +111,7 @@ mod tests {
         let plain = [&0x0200_0001_u32.to_le_bytes()[..], &[7; 16]].concat();
         let mut value = plain.clone();
         IDS.xattr_to_host(CAPABILITY_XATTR, &mut value);
-        let owned = [
-            &0x0300_0001_u32.to_le_bytes()[..],
-            &[7; 16],
-            &100_000_u32.to_le_bytes(),
-        ]
-        .concat();
+        let owned = [&0x0300_0001_u32.to_le_bytes()[..], &[7; 16], &100_000_u32.to_le_bytes()].concat();
         assert_eq!(value, owned);
         IDS.xattr_to_container(CAPABILITY_XATTR, &mut value);
         assert_eq!(value, plain);

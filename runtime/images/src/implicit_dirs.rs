@@ -22,12 +22,7 @@ pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[P
         let directory = match open_dir_beneath(&root, path) {
             Ok(directory) => directory,
             // A later archive entry replaced the directory.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 continue;
             }
             Err(error) => return Err(error),
@@ -37,10 +32,7 @@ pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[P
             Some(Uid::from_raw(metadata.uid())),
             Some(Gid::from_raw(metadata.gid())),
         )?;
-        fchmod(
-            &directory,
-            Mode::from_raw_mode(metadata.permissions().mode() & 0o7777),
-        )?;
+        fchmod(&directory, Mode::from_raw_mode(metadata.permissions().mode() & 0o7777))?;
         let time = Timespec {
             tv_sec: metadata.mtime(),
             tv_nsec: metadata.mtime_nsec(),

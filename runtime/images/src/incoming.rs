@@ -4,9 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
-use berth_wire::oci::{
-    Descriptor, MAX_DOCUMENT, MAX_LAYERS, Manifest, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, is_digest,
-};
+use berth_wire::oci::{Descriptor, MAX_DOCUMENT, MAX_LAYERS, Manifest, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, is_digest};
 
 use crate::compression::{Compression, decompress, with_read_ahead};
 use crate::digest::{self, SharedDigest};
@@ -56,16 +54,10 @@ impl ImageStore {
     ///
     /// # Errors
     /// If the config or manifest is invalid, or they do not match.
-    pub fn start_ingest(
-        &self,
-        config: Vec<u8>,
-        manifest: Option<Vec<u8>>,
-    ) -> Result<IncomingImage, ImageError> {
+    pub fn start_ingest(&self, config: Vec<u8>, manifest: Option<Vec<u8>>) -> Result<IncomingImage, ImageError> {
         let invalid = |reason: String| ImageError::InvalidImage(reason);
         if config.len() > MAX_DOCUMENT {
-            return Err(invalid(format!(
-                "its configuration has more than {MAX_DOCUMENT} bytes"
-            )));
+            return Err(invalid(format!("its configuration has more than {MAX_DOCUMENT} bytes")));
         }
         let document: ConfigDocument = serde_json::from_slice(&config)
             .map_err(|error| invalid(format!("its configuration cannot be read ({error})")))?;

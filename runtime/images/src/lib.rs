@@ -52,8 +52,8 @@ pub use platform::{is_host_platform, parse_platform};
 pub use reference::{Reference, ReferenceError};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
 pub use store::{
-    BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, Image, ImageHistoryEntry, ImageStore,
-    ImageUser, LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, architecture, drop_mount_points,
+    BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, Image, ImageHistoryEntry, ImageStore, ImageUser,
+    LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, architecture, drop_mount_points,
 };
 pub use text::decode as decode_text;
 pub use throttle::UnpackThrottle;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use berth_wire::oci::{
-    DOCKER_CONFIG, DOCKER_LAYER, DOCKER_MANIFEST, Descriptor, Manifest, OCI_CONFIG, OCI_LAYER,
-    OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST,
+    DOCKER_CONFIG, DOCKER_LAYER, DOCKER_MANIFEST, Descriptor, Manifest, OCI_CONFIG, OCI_LAYER, OCI_LAYER_GZIP,
+    OCI_LAYER_ZSTD, OCI_MANIFEST,
 };
 use serde_json::Value;
 
@@ -73,11 +73,7 @@ impl ImageStore {
         self.prepare_outgoing(reference, LocalLayerFormat::Uncompressed)
     }
 
-    fn prepare_outgoing(
-        &self,
-        reference: &str,
-        layer_format: LocalLayerFormat,
-    ) -> Result<OutgoingImage, ImageError> {
+    fn prepare_outgoing(&self, reference: &str, layer_format: LocalLayerFormat) -> Result<OutgoingImage, ImageError> {
         let image = self.resolve(reference)?;
         let pin = self.pin(&image.layers);
         self.check_layers(&image)?;
@@ -91,9 +87,7 @@ impl ImageStore {
         for layer in &image.layers {
             let (path, mut archive) = match self.archive_of(layer) {
                 Some(kept) => kept,
-                None if layer_format == LocalLayerFormat::Uncompressed => {
-                    self.describe_uncompressed_layer(layer)?
-                }
+                None if layer_format == LocalLayerFormat::Uncompressed => self.describe_uncompressed_layer(layer)?,
                 None => return Err(self.missing_layer_error(&image.id, layer)),
             };
             if let Some(other) = archive.annotations.remove(REPACKED_DIFF_ID_ANNOTATION) {
@@ -140,8 +134,7 @@ impl ImageStore {
     /// Computes the descriptor of a layer's uncompressed tar without writing it to disk.
     fn describe_uncompressed_layer(&self, layer: &str) -> Result<(PathBuf, Descriptor), ImageError> {
         let files = self.diff_dir(layer);
-        let found =
-            canonical_digest_and_size(&files).map_err(ImageError::io(format!("reading layer {layer}")));
+        let found = canonical_digest_and_size(&files).map_err(ImageError::io(format!("reading layer {layer}")));
         let (digest, size) = found?;
         let mut archive = Descriptor {
             media_type: OCI_LAYER.to_owned(),
@@ -150,8 +143,7 @@ impl ImageStore {
             ..Descriptor::default()
         };
         if archive.digest != layer {
-            archive.annotations =
-                BTreeMap::from([(REPACKED_DIFF_ID_ANNOTATION.to_owned(), archive.digest.clone())]);
+            archive.annotations = BTreeMap::from([(REPACKED_DIFF_ID_ANNOTATION.to_owned(), archive.digest.clone())]);
         }
         Ok((files, archive))
     }
@@ -180,10 +172,7 @@ impl ImageStore {
 
     /// Creates the missing layer archives, with one thread per CPU.
     fn pack_missing(&self, layers: &[String]) -> Result<(), ImageError> {
-        let missing: Vec<&String> = layers
-            .iter()
-            .filter(|layer| self.archive_of(layer).is_none())
-            .collect();
+        let missing: Vec<&String> = layers.iter().filter(|layer| self.archive_of(layer).is_none()).collect();
         let workers = std::thread::available_parallelism()
             .map_or(1, usize::from)
             .min(missing.len());
@@ -248,9 +237,7 @@ fn oci_layer_media_type(layer: &OutgoingLayer) -> &'static str {
 
 /// Builds a manifest in the widely supported Docker format, or in OCI format if any layer is not gzip-compressed.
 fn build_manifest(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, String) {
-    let needs_oci = layers
-        .iter()
-        .any(|layer| oci_layer_media_type(layer) != OCI_LAYER_GZIP);
+    let needs_oci = layers.iter().any(|layer| oci_layer_media_type(layer) != OCI_LAYER_GZIP);
     let (kind, config_kind) = if needs_oci {
         (OCI_MANIFEST, OCI_CONFIG)
     } else {
@@ -287,9 +274,7 @@ fn build_manifest(config: &[u8], layers: &mut [OutgoingLayer]) -> (Vec<u8>, Stri
 /// Rewrites the config with the diff IDs of the repacked layers.
 fn rewrite_diff_ids(config: &[u8], repacked_ids: &BTreeMap<String, String>) -> io::Result<Vec<u8>> {
     let mut document: Value = serde_json::from_slice(config)?;
-    let layers = document
-        .pointer_mut("/rootfs/diff_ids")
-        .and_then(Value::as_array_mut);
+    let layers = document.pointer_mut("/rootfs/diff_ids").and_then(Value::as_array_mut);
     for layer in layers.into_iter().flatten() {
         if let Some(other) = layer.as_str().and_then(|layer| repacked_ids.get(layer)) {
             *layer = Value::from(other.as_str());

@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major,
-    minor, openat2, readlinkat, statat,
+    AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, fgetxattr, flistxattr, fstat, getxattr, major, minor,
+    openat2, readlinkat, statat,
 };
 use rustix::io::Errno;
 
@@ -138,14 +138,7 @@ pub(crate) fn canonical_digest_and_size(directory: &Path) -> io::Result<(String,
 
 /// Writes the archive of a layer's directory.
 pub(crate) fn pack_layer(directory: &Path, writer: &mut dyn Write) -> io::Result<()> {
-    pack_directory(
-        File::open(directory)?.into(),
-        b".",
-        PackMode::Layer,
-        &[],
-        None,
-        writer,
-    )?;
+    pack_directory(File::open(directory)?.into(), b".", PackMode::Layer, &[], None, writer)?;
     end_archive(writer)
 }
 
@@ -171,13 +164,7 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    fn directory(
-        &mut self,
-        directory: &OwnedFd,
-        prefix: &[u8],
-        relative: &[u8],
-        depth: usize,
-    ) -> io::Result<()> {
+    fn directory(&mut self, directory: &OwnedFd, prefix: &[u8], relative: &[u8], depth: usize) -> io::Result<()> {
         if depth > DEPTH_LIMIT {
             return Err(io::Error::other("a directory is too deep"));
         }
@@ -266,18 +253,11 @@ impl Packer<'_> {
         let mut resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         resolve.set(ResolveFlags::NO_XDEV, self.mode == PackMode::OneFileSystem);
         // `O_NONBLOCK` keeps a FIFO from blocking the open.
-        let flags =
-            flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         openat2(parent, name, flags, Mode::empty(), resolve)
     }
 
-    fn write_file(
-        &mut self,
-        parent: &OwnedFd,
-        name: &[u8],
-        entry_name: &[u8],
-        stat: &Stat,
-    ) -> io::Result<()> {
+    fn write_file(&mut self, parent: &OwnedFd, name: &[u8], entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let opened = match self.open(parent, name, OFlags::empty()) {
             Err(Errno::XDEV) => return self.write_empty_file(entry_name, &self.mount_point_stat(stat)),
             Err(Errno::NOENT | Errno::LOOP) => return Ok(()),
@@ -516,13 +496,7 @@ pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
     if size >= OCTAL_LIMIT {
         let mut records = Vec::new();
         push_pax_record(&mut records, b"size", size.to_string().as_bytes());
-        bytes.extend_from_slice(&header(
-            b"PaxHeaders/entry",
-            b"",
-            &fields,
-            b'x',
-            records.len() as u64,
-        ));
+        bytes.extend_from_slice(&header(b"PaxHeaders/entry", b"", &fields, b'x', records.len() as u64));
         records.resize(records.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
         bytes.extend_from_slice(&records);
     }
@@ -545,13 +519,7 @@ pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<(
 ///
 /// # Errors
 /// If writing fails or the name is too long.
-pub fn pack_text_as(
-    name: &str,
-    text: &str,
-    owner: (u32, u32),
-    mode: u32,
-    writer: &mut dyn Write,
-) -> io::Result<()> {
+pub fn pack_text_as(name: &str, text: &str, owner: (u32, u32), mode: u32, writer: &mut dyn Write) -> io::Result<()> {
     if name.len() > MAX_NAME_BYTES {
         return Err(io::Error::other(format!(
             "{name}: the path is longer than {MAX_NAME_BYTES} bytes"
@@ -571,20 +539,10 @@ pub fn pack_text_as(
 /// The zero padding after a file's content, up to the next tar block.
 pub(crate) fn padding(size: u64) -> &'static [u8] {
     let over = usize::try_from(size % TAR_BLOCK_BYTES as u64).unwrap_or_default();
-    if over == 0 {
-        &[]
-    } else {
-        &[0; TAR_BLOCK_BYTES][over..]
-    }
+    if over == 0 { &[] } else { &[0; TAR_BLOCK_BYTES][over..] }
 }
 
-fn header(
-    entry_name: &[u8],
-    link: &[u8],
-    fields: &HeaderFields,
-    typeflag: u8,
-    size: u64,
-) -> [u8; TAR_BLOCK_BYTES] {
+fn header(entry_name: &[u8], link: &[u8], fields: &HeaderFields, typeflag: u8, size: u64) -> [u8; TAR_BLOCK_BYTES] {
     let mut block = [0; TAR_BLOCK_BYTES];
     let text = |block: &mut [u8; TAR_BLOCK_BYTES], at: usize, text: &[u8]| {
         let length = text.len().min(MAX_NAME_BYTES);
@@ -623,9 +581,8 @@ fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     let Ok(length) = flistxattr(file, names.as_mut_slice()) else {
         return Vec::new();
     };
-    let kept = |name: &&[u8]| {
-        *name == CAPABILITY_XATTR || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))
-    };
+    let kept =
+        |name: &&[u8]| *name == CAPABILITY_XATTR || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."));
     let value = |name: &[u8]| {
         let mut value = vec![0; MAX_XATTR_BYTES];
         let length = fgetxattr(file, name, value.as_mut_slice()).ok()?;

@@ -84,11 +84,7 @@ fn parse_class(chars: &mut Peekable<Chars<'_>>) -> Result<GlobToken, PatternErro
     while ranges.is_empty() || chars.next_if_eq(&']').is_none() {
         let first = parse_range_endpoint(chars)?;
         let is_range = chars.next_if_eq(&'-').is_some();
-        let last = if is_range {
-            parse_range_endpoint(chars)?
-        } else {
-            first
-        };
+        let last = if is_range { parse_range_endpoint(chars)? } else { first };
         ranges.push((first, last));
     }
     Ok(GlobToken::Class { ranges, is_negated })
@@ -181,10 +177,7 @@ impl IgnoreRules {
         });
         let patterns = patterns.collect::<Result<Vec<_>, _>>()?;
         Ok(Self {
-            patterns: patterns
-                .into_iter()
-                .filter(|(_, path)| !path.is_empty())
-                .collect(),
+            patterns: patterns.into_iter().filter(|(_, path)| !path.is_empty()).collect(),
         })
     }
 
@@ -308,8 +301,7 @@ mod tests {
             ("!", EmptyNegation),
             ("! ", EmptyNegation),
         ] {
-            let error =
-                IgnoreRules::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
+            let error = IgnoreRules::parse(&format!("\u{feff}# keys\r\n\r\n  {line}\r\n*.log\r\n")).unwrap_err();
             assert_eq!((error.line, error.reason), (3, reason), "{error}");
         }
         let error = IgnoreRules::parse("[secret.txt").unwrap_err();

@@ -36,18 +36,15 @@ impl ChmodSpec {
             Self::Octal(mode) => return mode,
             Self::Symbolic(changes) => changes,
         };
-        changes
-            .into_iter()
-            .flatten()
-            .fold(mode & MODE_MASK, |mode, change| {
-                let execute = change.conditional_execute && (is_directory || mode & 0o111 != 0);
-                let bits = change.bits | if execute { 0o111 & change.who } else { 0 };
-                match change.operator {
-                    '+' => mode | bits,
-                    '-' => mode & !bits,
-                    _ => mode & !change.who | bits,
-                }
-            })
+        changes.into_iter().flatten().fold(mode & MODE_MASK, |mode, change| {
+            let execute = change.conditional_execute && (is_directory || mode & 0o111 != 0);
+            let bits = change.bits | if execute { 0o111 & change.who } else { 0 };
+            match change.operator {
+                '+' => mode | bits,
+                '-' => mode & !bits,
+                _ => mode & !change.who | bits,
+            }
+        })
     }
 }
 
@@ -57,13 +54,9 @@ impl FromStr for ChmodSpec {
     fn from_str(text: &str) -> Result<Self, String> {
         let looks_like_number = text.starts_with(|ch: char| ch.is_ascii_digit());
         if looks_like_number || text.is_empty() {
-            let mode = u32::from_str_radix(text, 8)
-                .ok()
-                .filter(|mode| *mode <= MODE_MASK);
+            let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= MODE_MASK);
             return mode.map(Self::Octal).ok_or_else(|| {
-                format!(
-                    "invalid chmod parameter: '{text}'. it should be octal string and between 0 and 07777"
-                )
+                format!("invalid chmod parameter: '{text}'. it should be octal string and between 0 and 07777")
             });
         }
         let parts: Vec<&str> = text.split(',').collect();
@@ -76,9 +69,7 @@ impl FromStr for ChmodSpec {
         for (slot, part) in changes.iter_mut().zip(parts) {
             let change = clause(part);
             *slot =
-                Some(change.ok_or_else(|| {
-                    format!("invalid chmod parameter: '{text}': {part:?} is not understood")
-                })?);
+                Some(change.ok_or_else(|| format!("invalid chmod parameter: '{text}': {part:?} is not understood"))?);
         }
         Ok(Self::Symbolic(changes))
     }

@@ -36,10 +36,7 @@ pub fn parse_platform(text: &str) -> Option<Platform> {
         let mut chars = part.bytes();
         chars.all(|ch| ch.is_ascii_alphanumeric() || b"_-.".contains(&ch))
     };
-    let is_valid = text.is_empty()
-        || text
-            .split('/')
-            .all(|part| !part.is_empty() && is_valid_part(part));
+    let is_valid = text.is_empty() || text.split('/').all(|part| !part.is_empty() && is_valid_part(part));
     if rest.is_some() || !is_valid {
         return None;
     }

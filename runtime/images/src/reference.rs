@@ -111,9 +111,7 @@ impl Reference {
         } else {
             path.to_owned()
         };
-        if path.bytes().any(|byte| byte.is_ascii_uppercase())
-            && is_repository(&repository.to_ascii_lowercase())
-        {
+        if path.bytes().any(|byte| byte.is_ascii_uppercase()) && is_repository(&repository.to_ascii_lowercase()) {
             return Err(ReferenceError::Case(repository));
         }
         if !is_repository(&repository) {
@@ -238,15 +236,12 @@ fn is_registry(text: &str) -> bool {
         Some((host, port)) => (host, Some(port)),
         None => (text, None),
     };
-    let valid_port =
-        port.is_none_or(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()));
+    let valid_port = port.is_none_or(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()));
     let valid_label = |label: &str| {
         !label.is_empty()
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let looks_like_host = port.is_some() || host.contains('.') || host == "localhost";
     looks_like_host && valid_port && host.split('.').all(valid_label)
@@ -320,17 +315,11 @@ mod tests {
     #[test]
     fn digest_takes_precedence_over_tag() {
         let digest = format!("sha256:{}", "0a".repeat(32));
-        for text in [
-            format!("app@{digest}"),
-            format!("docker.io/library/app:1@{digest}"),
-        ] {
+        for text in [format!("app@{digest}"), format!("docker.io/library/app:1@{digest}")] {
             let reference = Reference::parse(&text).unwrap();
             assert_eq!(reference.familiar(), format!("app@{digest}"));
             assert_eq!(reference.to_string(), format!("docker.io/library/app@{digest}"));
-            assert_eq!(
-                (reference.tag(), reference.digest()),
-                (None, Some(digest.as_str()))
-            );
+            assert_eq!((reference.tag(), reference.digest()), (None, Some(digest.as_str())));
             let error = Reference::parse_tag_target(&text).unwrap_err().to_string();
             assert_eq!(error, "refusing to create a tag with a digest reference");
         }
@@ -364,10 +353,7 @@ mod tests {
             ("localhost:x/app", "invalid reference format: \"localhost:x/app\""),
             ("app@sha256:00", "invalid reference format: \"app@sha256:00\""),
             ("app@", "invalid reference format: \"app@\""),
-            (
-                &long,
-                "invalid reference format: a name has 255 characters at most",
-            ),
+            (&long, "invalid reference format: a name has 255 characters at most"),
             (
                 "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
                 "invalid repository name (0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef), cannot specify 64-byte hexadecimal strings",

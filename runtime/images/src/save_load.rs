@@ -189,17 +189,11 @@ impl PreparedSave {
         let mut saved = Vec::new();
         for (image, names) in &self.0 {
             let blob = |digest: &str| format!("blobs/sha256/{}", hex(digest));
-            index
-                .manifests
-                .extend(index_descriptors(&image.descriptor, names));
+            index.manifests.extend(index_descriptors(&image.descriptor, names));
             saved.push(DockerManifestEntry {
                 config: blob(&image.config_descriptor.digest),
                 repo_tags: Some(names.iter().map(Reference::familiar).collect()),
-                layers: image
-                    .layers
-                    .iter()
-                    .map(|layer| blob(&layer.archive.digest))
-                    .collect(),
+                layers: image.layers.iter().map(|layer| blob(&layer.archive.digest)).collect(),
             });
         }
         write_bytes(writer, "manifest.json", &serde_json::to_vec(&saved)?)?;
@@ -212,11 +206,7 @@ impl PreparedSave {
                 (&image.config_descriptor, &image.config),
             ] {
                 if written.insert(&descriptor.digest) {
-                    write_bytes(
-                        writer,
-                        &format!("blobs/sha256/{}", hex(&descriptor.digest)),
-                        bytes,
-                    )?;
+                    write_bytes(writer, &format!("blobs/sha256/{}", hex(&descriptor.digest)), bytes)?;
                 }
             }
             for layer in &image.layers {
@@ -291,10 +281,7 @@ impl ExtractedArchive {
                         members.files.insert(name, path);
                     }
                     Kind::Symlink => {
-                        let directory = name
-                            .rsplit_once('/')
-                            .map_or("", |(directory, _)| directory)
-                            .to_owned();
+                        let directory = name.rsplit_once('/').map_or("", |(directory, _)| directory).to_owned();
                         members
                             .links
                             .insert(name, normalize_entry_name(&entry.link, &directory));
@@ -302,11 +289,7 @@ impl ExtractedArchive {
                     Kind::HardLink => {
                         members.links.insert(name, normalize_entry_name(&entry.link, ""));
                     }
-                    Kind::Directory
-                    | Kind::CharacterDevice
-                    | Kind::BlockDevice
-                    | Kind::Fifo
-                    | Kind::Unknown => {}
+                    Kind::Directory | Kind::CharacterDevice | Kind::BlockDevice | Kind::Fifo | Kind::Unknown => {}
                 }
             }
             Ok(members)
@@ -379,9 +362,8 @@ struct ArchivedImage {
 }
 
 fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageError> {
-    let parse_error = |name: &str, error: serde_json::Error| {
-        ImageError::InvalidImage(format!("{name} cannot be read ({error})"))
-    };
+    let parse_error =
+        |name: &str, error: serde_json::Error| ImageError::InvalidImage(format!("{name} cannot be read ({error})"));
     let index = members.read_document("index.json")?;
     let index: Option<Index> = index
         .map(|bytes| serde_json::from_slice(&bytes))
@@ -406,7 +388,8 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
             return Ok(first);
         }
         return Err(ImageError::InvalidImage(
-            "the archive has neither manifest.json nor index.json; berth import makes an image of plain files".to_owned(),
+            "the archive has neither manifest.json nor index.json; berth import makes an image of plain files"
+                .to_owned(),
         ));
     }
     let mut images: Vec<ArchivedImage> = Vec::new();
@@ -421,11 +404,7 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
         }
         images.push(ArchivedImage {
             config: members.blob(&manifest.config.digest)?,
-            layers: manifest
-                .layers
-                .iter()
-                .map(|layer| blob_name(&layer.digest))
-                .collect(),
+            layers: manifest.layers.iter().map(|layer| blob_name(&layer.digest)).collect(),
             manifest: Some(found.bytes),
             names: found.names,
         });

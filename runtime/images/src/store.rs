@@ -242,11 +242,7 @@ impl ImageStore {
     }
 
     /// Indexes the stored manifests by image ID, and deletes those whose image no longer exists.
-    fn load_manifests(
-        &self,
-        state: &State,
-        is_damaged: bool,
-    ) -> Result<BTreeMap<String, Vec<String>>, ImageError> {
+    fn load_manifests(&self, state: &State, is_damaged: bool) -> Result<BTreeMap<String, Vec<String>>, ImageError> {
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (digest, path) in files::list_digests(&self.root.join("manifests"))? {
             let bytes = fs::read(&path).map_err(ImageError::io(format!("reading {path:?}")))?;
@@ -256,9 +252,7 @@ impl ImageStore {
                 Some(id) if state.images.contains_key(&id) || is_damaged => {
                     found.entry(id).or_default().push(digest);
                 }
-                Some(_) | None => {
-                    fs::remove_file(&path).map_err(ImageError::io(format!("removing {path:?}")))?
-                }
+                Some(_) | None => fs::remove_file(&path).map_err(ImageError::io(format!("removing {path:?}")))?,
             }
         }
         Ok(found)
@@ -313,8 +307,7 @@ impl ImageStore {
                 return Err(ArchiveError::DockerSaveArchive.into());
             }
             // Push and save repack the layer, so the diff ID must be that of Berth's own tar, not of the input.
-            let diff_id =
-                canonical_digest(&temp_dir.join("diff")).map_err(ImageError::io("reading the new layer"))?;
+            let diff_id = canonical_digest(&temp_dir.join("diff")).map_err(ImageError::io("reading the new layer"))?;
             let document = ConfigDocument::new(config, message, &diff_id).with_platform(platform);
             self.add_layer_and_image(&temp_dir, files.with_diff_id(diff_id), reference, document)
         });
@@ -370,10 +363,7 @@ impl ImageStore {
         let (exists, missing) = {
             let state = self.state();
             let layers = new.document.layers().iter();
-            let missing = layers
-                .clone()
-                .find(|layer| !state.layers.contains_key(*layer))
-                .cloned();
+            let missing = layers.clone().find(|layer| !state.layers.contains_key(*layer)).cloned();
             (state.images.contains_key(&id), missing)
         };
         if let Some(layer) = missing {
@@ -396,18 +386,10 @@ impl ImageStore {
     /// Stores the manifest that an image was pulled or pushed with. The caller must hold the write lock.
     fn store_manifest(&self, id: &str, manifest: &[u8]) -> std::io::Result<()> {
         let digest = digest::sha256(manifest);
-        let exists = self
-            .state()
-            .manifests
-            .get(id)
-            .is_some_and(|all| all.contains(&digest));
+        let exists = self.state().manifests.get(id).is_some_and(|all| all.contains(&digest));
         if !exists {
             write_atomic(&self.temp_path(), &self.manifest_path(&digest), manifest)?;
-            self.state()
-                .manifests
-                .entry(id.to_owned())
-                .or_default()
-                .push(digest);
+            self.state().manifests.entry(id.to_owned()).or_default().push(digest);
         }
         Ok(())
     }
@@ -531,11 +513,7 @@ impl ImageStore {
         self.prepare_overlay_dirs(&image.layers, container_dir)
     }
 
-    fn prepare_overlay_dirs(
-        &self,
-        layers: &[String],
-        container_dir: &Path,
-    ) -> Result<ContainerLayers, ImageError> {
+    fn prepare_overlay_dirs(&self, layers: &[String], container_dir: &Path) -> Result<ContainerLayers, ImageError> {
         let failed = || ImageError::io(format!("creating the layers of container {container_dir:?}"));
         create_directory(container_dir, PRIVATE_DIR_MODE).map_err(failed())?;
         let (upper, work) = (container_dir.join("upper"), container_dir.join("work"));
@@ -547,9 +525,7 @@ impl ImageStore {
         let layers = layers.iter().rev().filter(|layer| seen.insert(*layer));
         let layers = layers.map(|layer| self.diff_dir(layer));
         Ok(ContainerLayers {
-            lower: std::iter::once(self.root.join(INIT_LAYER))
-                .chain(layers)
-                .collect(),
+            lower: std::iter::once(self.root.join(INIT_LAYER)).chain(layers).collect(),
             upper,
             work,
         })
@@ -558,10 +534,7 @@ impl ImageStore {
 
 impl State {
     fn image(&self, id: &str) -> Result<Image, ImageError> {
-        let document = self
-            .images
-            .get(id)
-            .ok_or_else(|| ImageError::NotFound(id.to_owned()))?;
+        let document = self.images.get(id).ok_or_else(|| ImageError::NotFound(id.to_owned()))?;
         let layers = document.layers().iter();
         let size = layers
             .filter_map(|layer| self.layers.get(layer))
@@ -575,10 +548,7 @@ impl State {
     fn parents(&self) -> BTreeMap<String, String> {
         let mut by_layers: BTreeMap<&[String], Vec<(&String, &ConfigDocument)>> = BTreeMap::new();
         for (id, document) in &self.images {
-            by_layers
-                .entry(document.layers())
-                .or_default()
-                .push((id, document));
+            by_layers.entry(document.layers()).or_default().push((id, document));
         }
         let parent = |document: &ConfigDocument| {
             let (_, below) = document.layers().split_last()?;

@@ -120,11 +120,10 @@ pub(crate) fn unpack_into_subdir(
     destination: UnpackTarget,
 ) -> Result<UnpackedFiles, ArchiveError> {
     let (_, plain) = decompress(reader).map_err(ArchiveError::Read)?;
-    let prefix =
-        path_components(prefix.as_os_str().as_bytes()).map_err(|reason| ArchiveError::EntryRejected {
-            path: prefix.display().to_string(),
-            reason,
-        })?;
+    let prefix = path_components(prefix.as_os_str().as_bytes()).map_err(|reason| ArchiveError::EntryRejected {
+        path: prefix.display().to_string(),
+        reason,
+    })?;
     unpack_entries(plain, root, ArchiveLimits::default(), destination, prefix)
 }
 
@@ -172,8 +171,7 @@ impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
         let remaining = self.remaining.checked_sub(length as u64);
-        self.remaining =
-            remaining.ok_or_else(|| io::Error::other(format!("more than {} bytes", self.limit)))?;
+        self.remaining = remaining.ok_or_else(|| io::Error::other(format!("more than {} bytes", self.limit)))?;
         Ok(length)
     }
 }
@@ -305,13 +303,7 @@ impl Unpacker {
             })?;
         }
         let root = std::iter::once(Vec::new());
-        let mut implicit_dirs: Vec<Vec<Vec<u8>>> = self
-            .writer
-            .created_parents()
-            .iter()
-            .cloned()
-            .chain(root)
-            .collect();
+        let mut implicit_dirs: Vec<Vec<Vec<u8>>> = self.writer.created_parents().iter().cloned().chain(root).collect();
         implicit_dirs.retain(|path| !self.directories.contains_key(path));
         if self.destination == UnpackTarget::Layer {
             // Zero the mtime of implicit directories, so that unpacking is reproducible.

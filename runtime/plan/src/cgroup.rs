@@ -7,9 +7,7 @@ use crate::error::PlanError;
 use crate::host_features::{CgroupLayout, Hierarchy, HostFeatures, IoWeight};
 use crate::mounts::system_mount_flags;
 use crate::spec::{CgroupNamespace, CpuQuota, Limits, ResolvedDevice, Spec};
-use crate::step::{
-    DeviceControl, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep,
-};
+use crate::step::{DeviceControl, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep};
 
 /// The cgroup mount point inside a container.
 pub(crate) const CGROUP_MOUNT_POINT: &str = "/sys/fs/cgroup";
@@ -44,9 +42,7 @@ impl<'a> Cgroup<'a> {
                 reason: "the control group's parent is not a plain relative path",
             });
         }
-        let parents: Vec<PathBuf> = (1..=parts.len())
-            .map(|count| parts[..count].iter().collect())
-            .collect();
+        let parents: Vec<PathBuf> = (1..=parts.len()).map(|count| parts[..count].iter().collect()).collect();
         Ok(Self {
             layout: &features.cgroup,
             parents,
@@ -70,14 +66,8 @@ impl<'a> Cgroup<'a> {
                     by: DeviceControl::V1Files,
                     rules: devices::rules_of(self.spec, self.devices),
                 };
-                let directories = hierarchies
-                    .iter()
-                    .flat_map(|hierarchy| self.directories_v1(hierarchy));
-                (
-                    directories.collect::<Vec<_>>(),
-                    limits_v1(&self.spec.limits),
-                    devices,
-                )
+                let directories = hierarchies.iter().flat_map(|hierarchy| self.directories_v1(hierarchy));
+                (directories.collect::<Vec<_>>(), limits_v1(&self.spec.limits), devices)
             }
             CgroupLayout::V2 { mount, controllers } => {
                 let devices = HostStep::DeviceRules {
@@ -165,10 +155,7 @@ impl<'a> Cgroup<'a> {
                     target: PathBuf::from(CGROUP_MOUNT_POINT),
                     strict: true,
                     flags: system_mount_flags(),
-                    options: vec![
-                        MountOption::new("mode", "755"),
-                        MountOption::new("size", V1_TMPFS_SIZE),
-                    ],
+                    options: vec![MountOption::new("mode", "755"), MountOption::new("size", V1_TMPFS_SIZE)],
                 })];
                 let mounts = hierarchies
                     .iter()
@@ -185,8 +172,7 @@ impl<'a> Cgroup<'a> {
         let targets = [path.as_path(), Path::new("/sys")];
         let mut user_mounts = self.spec.mounts.iter();
         let is_default_mount = user_mounts.all(|mount| !targets.contains(&mount.target.as_path()));
-        (is_default_mount && !self.spec.privileged && !self.layout.is_v2())
-            .then_some(StageStep::ReadonlyPath { path })
+        (is_default_mount && !self.spec.privileged && !self.layout.is_v2()).then_some(StageStep::ReadonlyPath { path })
     }
 
     fn hierarchy_mount_steps(&self, hierarchy: &Hierarchy, flags: MountFlags) -> Vec<StageStep> {
@@ -212,10 +198,7 @@ impl<'a> Cgroup<'a> {
                 top_only: false,
             }),
         };
-        let aliases = hierarchy
-            .controllers
-            .iter()
-            .filter(|name| directory != name.as_str());
+        let aliases = hierarchy.controllers.iter().filter(|name| directory != name.as_str());
         let link = |name: &String| StageStep::Symlink {
             text: directory.to_string_lossy().into_owned(),
             path: Path::new(CGROUP_MOUNT_POINT).join(name),
@@ -284,9 +267,7 @@ impl<'a> Cgroup<'a> {
 /// the engine's `parent`.
 #[must_use]
 pub fn cgroup_of(spec: &Spec, parent: &str) -> PathBuf {
-    parent_components(spec, parent)
-        .chain([spec.id.as_str()])
-        .collect()
+    parent_components(spec, parent).chain([spec.id.as_str()]).collect()
 }
 
 /// The path components of the container's parent cgroup.
@@ -299,12 +280,7 @@ fn parent_components<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item 
 ///
 /// # Errors
 /// When the kernel has no such controller.
-pub fn update(
-    spec: &Spec,
-    new: &Limits,
-    features: &HostFeatures,
-    parent: &str,
-) -> Result<Vec<HostStep>, PlanError> {
+pub fn update(spec: &Spec, new: &Limits, features: &HostFeatures, parent: &str) -> Result<Vec<HostStep>, PlanError> {
     let group = Cgroup::new(spec, features, parent)?;
     let steps = changes(&spec.limits, new, features.cgroup.is_v2()).into_iter();
     let step = |(controller, file, value): CgroupWrite| {
@@ -329,9 +305,7 @@ fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
         .collect();
     let removed = before.iter().filter(|(_, file, _)| value(&after, file).is_none());
     writes.extend(
-        removed.filter_map(|(controller, file, _)| {
-            Some((*controller, *file, unlimited_value(file)?.to_owned()))
-        }),
+        removed.filter_map(|(controller, file, _)| Some((*controller, *file, unlimited_value(file)?.to_owned()))),
     );
     // The memory limit must never exceed the memory+swap limit, so raise memory+swap first and lower it last.
     let index_of = |name: &str| writes.iter().position(|(_, file, _)| *file == name);
@@ -386,21 +360,13 @@ fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
     let io = io_weight(limits);
     let values = [
         ("memory", "memory.limit_in_bytes", number(limits.memory)),
-        (
-            "memory",
-            "memory.memsw.limit_in_bytes",
-            number(limits.memory_and_swap),
-        ),
+        ("memory", "memory.memsw.limit_in_bytes", number(limits.memory_and_swap)),
         (
             "memory",
             "memory.soft_limit_in_bytes",
             number(limits.memory_reservation),
         ),
-        (
-            "memory",
-            "memory.swappiness",
-            number(limits.swappiness.map(u64::from)),
-        ),
+        ("memory", "memory.swappiness", number(limits.swappiness.map(u64::from))),
         (
             "memory",
             "memory.oom_control",
@@ -443,11 +409,7 @@ fn limits_v2(limits: &Limits) -> Vec<CgroupWrite> {
         ("memory", "memory.max", number(limits.memory)),
         ("memory", "memory.swap.max", number(swap)),
         ("memory", "memory.low", number(limits.memory_reservation)),
-        (
-            "cpu",
-            "cpu.weight",
-            number(limits.cpu_shares.map(shares_to_weight)),
-        ),
+        ("cpu", "cpu.weight", number(limits.cpu_shares.map(shares_to_weight))),
         ("cpu", "cpu.max", limits.cpu_quota.map(cpu)),
         ("cpuset", "cpuset.cpus", limits.cpuset_cpus.clone()),
         ("cpuset", "cpuset.mems", limits.cpuset_mems.clone()),

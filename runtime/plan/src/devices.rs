@@ -59,10 +59,7 @@ pub(crate) fn nodes(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
 pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let is_reserved = |path: &Path| {
-        let names = NODES
-            .iter()
-            .map(|(name, ..)| *name)
-            .chain(LINKS.map(|(name, _)| name));
+        let names = NODES.iter().map(|(name, ..)| *name).chain(LINKS.map(|(name, _)| name));
         let reserved = ["core", "console", "pts", "shm", "mqueue"];
         names.chain(reserved).any(|name| path == dev.join(name))
     };

@@ -138,10 +138,7 @@ impl CgroupLayout {
                 .iter()
                 .find(|hierarchy| hierarchy.controllers.iter().any(|own| own == name))
                 .map(|hierarchy| hierarchy.mount.as_path()),
-            Self::V2 { mount, controllers } => controllers
-                .iter()
-                .any(|own| own == name)
-                .then_some(mount.as_path()),
+            Self::V2 { mount, controllers } => controllers.iter().any(|own| own == name).then_some(mount.as_path()),
         }
     }
 }

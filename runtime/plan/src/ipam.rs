@@ -177,11 +177,7 @@ mod tests {
 
     #[test]
     fn allocation_is_restricted_to_the_ip_range() {
-        let mut pool = Pool::with_range(
-            (address(0), 24),
-            Some((address(16), 30)),
-            [address(1), address(17)],
-        );
+        let mut pool = Pool::with_range((address(0), 24), Some((address(16), 30)), [address(1), address(17)]);
         assert_eq!(pool.allocate(), Some(address(16)));
         assert_eq!(pool.allocate(), Some(address(18)));
         assert_eq!(pool.allocate(), Some(address(19)));

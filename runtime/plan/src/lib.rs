@@ -33,17 +33,16 @@ pub use network::{hosts, port_steps, resolv_conf};
 pub use plan::{account, plan, plan_exec};
 pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, RangeError, find_subid_range};
 pub use resolve::{
-    MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, referenced_containers, resolve, resolve_exec,
-    resolve_update, resolve_with, volume_name,
+    MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, referenced_containers, resolve, resolve_exec, resolve_update,
+    resolve_with, volume_name,
 };
 pub use seccomp::{front_filter, unknown_syscalls};
 pub use spec::{
-    CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, Ipc, Limits,
-    LinkedHost, Log, MountSource, NamespaceMode, Network, Placement, PublishedPort, ResolvedDevice, Spec,
-    UserMount, VolumeMount,
+    CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, Ipc, Limits, LinkedHost, Log,
+    MountSource, NamespaceMode, Network, Placement, PublishedPort, ResolvedDevice, Spec, UserMount, VolumeMount,
 };
 pub use step::{
-    Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, Endpoint6, HostMount, HostStep,
-    LogLimit, MountFlags, MountOption, Namespace, NewMount, Node, PLAN_VERSION, Plan, Propagation, Protocol,
-    Rlimit, ServicePort, StageStep, Stdin, TerminalSize,
+    Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, Endpoint6, HostMount, HostStep, LogLimit,
+    MountFlags, MountOption, Namespace, NewMount, Node, PLAN_VERSION, Plan, Propagation, Protocol, Rlimit, ServicePort,
+    StageStep, Stdin, TerminalSize,
 };

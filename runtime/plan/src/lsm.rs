@@ -211,9 +211,7 @@ pub(crate) fn mount_option(spec: &Spec, features: &HostFeatures) -> Option<Mount
 /// The SELinux label for relabeled host files.
 pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
     match (mode, SelinuxContext::parse(label)) {
-        (Relabel::Shared, Some(context)) if context.level.is_some() => {
-            context.with_level(SHARED_LEVEL).to_string()
-        }
+        (Relabel::Shared, Some(context)) if context.level.is_some() => context.with_level(SHARED_LEVEL).to_string(),
         _ => label.to_owned(),
     }
 }
@@ -310,11 +308,7 @@ pub(crate) fn options_for_label(label: &str) -> Vec<String> {
         return Vec::new();
     };
     let level = level.map(|level| format!("level:{level}"));
-    let parts = [
-        format!("user:{user}"),
-        format!("role:{role}"),
-        format!("type:{kind}"),
-    ];
+    let parts = [format!("user:{user}"), format!("role:{role}"), format!("type:{kind}")];
     parts.into_iter().chain(level).collect()
 }
 

@@ -138,9 +138,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
     let etc_files = GENERATED_ETC_FILES
         .iter()
         .map(|(name, _)| relabel(directory.join(name), relabel_mode));
-    let init = spec
-        .init
-        .then(|| relabel(placement.init_dir.clone(), Relabel::Shared));
+    let init = spec.init.then(|| relabel(placement.init_dir.clone(), Relabel::Shared));
     let user_mounts = spec
         .mounts
         .iter()
@@ -220,8 +218,7 @@ fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
         },
         relabel: None,
     });
-    let generated =
-        generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
+    let generated = generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
     // A user mount on `/dev` was already handled with the system mounts.
     let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
     let mut mounts: Vec<UserMount> = generated.chain(user_mounts.cloned()).collect();
@@ -230,18 +227,17 @@ fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
 }
 
 fn system_mounts(spec: &Spec) -> Vec<NewMount> {
-    let mount =
-        |kind: &str, source: &str, target: &str, flags: MountFlags, options: &[(&str, &str)]| NewMount {
-            kind: kind.to_owned(),
-            source: source.to_owned(),
-            target: PathBuf::from(target),
-            strict: true,
-            flags,
-            options: options
-                .iter()
-                .map(|(key, value)| MountOption::new(*key, *value))
-                .collect(),
-        };
+    let mount = |kind: &str, source: &str, target: &str, flags: MountFlags, options: &[(&str, &str)]| NewMount {
+        kind: kind.to_owned(),
+        source: source.to_owned(),
+        target: PathBuf::from(target),
+        strict: true,
+        flags,
+        options: options
+            .iter()
+            .map(|(key, value)| MountOption::new(*key, *value))
+            .collect(),
+    };
     let dev = MountFlags {
         nosuid: true,
         strictatime: true,
@@ -267,13 +263,7 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
     pts.options[0] = MountOption::flag("newinstance");
     vec![
         mount("proc", "proc", PROC, system_mount_flags(), &[]),
-        mount(
-            "tmpfs",
-            "tmpfs",
-            "/dev",
-            dev,
-            &[("mode", "755"), ("size", DEV_SIZE)],
-        ),
+        mount("tmpfs", "tmpfs", "/dev", dev, &[("mode", "755"), ("size", DEV_SIZE)]),
         pts,
         mount("sysfs", "sysfs", "/sys", read_only, &[]),
         mount("mqueue", "mqueue", "/dev/mqueue", system_mount_flags(), &[]),

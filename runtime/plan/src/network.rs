@@ -250,10 +250,7 @@ pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     let mut search = list(&spec.dns.search, "search");
     search.retain(|domain| domain != ".");
     let mut options = list(&spec.dns.options, "options");
-    let mut text: String = servers
-        .iter()
-        .map(|server| format!("nameserver {server}\n"))
-        .collect();
+    let mut text: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
     if resolver {
         text = format!("nameserver {RESOLVER}\n");
         if !options.iter().any(|option| option.starts_with("ndots:")) {

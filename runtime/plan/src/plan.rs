@@ -101,9 +101,7 @@ pub fn plan_exec(
         privilege_steps(spec, features, &account)?
     };
     let terminal = exec.terminal.is_some();
-    stage.extend(fork_order::insert_fork_step(
-        privileges, spec, features, terminal,
-    )?);
+    stage.extend(fork_order::insert_fork_step(privileges, spec, features, terminal)?);
     stage.push(StageStep::Exec(command(
         &exec.command,
         exec.env.clone(),
@@ -212,12 +210,7 @@ fn stage_steps(
 }
 
 /// Filesystem and namespace steps that run after `pivot_root`.
-fn post_pivot_steps(
-    spec: &Spec,
-    features: &HostFeatures,
-    placement: &Placement,
-    group: &Cgroup<'_>,
-) -> Vec<StageStep> {
+fn post_pivot_steps(spec: &Spec, features: &HostFeatures, placement: &Placement, group: &Cgroup<'_>) -> Vec<StageStep> {
     let mut steps = Vec::new();
     if spec.readonly_rootfs {
         steps.push(StageStep::ReadonlyRoot);
@@ -281,9 +274,7 @@ fn process_setup_steps(
 }
 
 fn keyring(spec: &Spec) -> StageStep {
-    StageStep::SessionKeyring {
-        name: spec.id.clone(),
-    }
+    StageStep::SessionKeyring { name: spec.id.clone() }
 }
 
 fn limits(spec: &Spec) -> impl Iterator<Item = StageStep> {
@@ -310,11 +301,7 @@ fn workdir_and_stdio_steps(account: &Account, path: PathBuf, existing: bool) -> 
 
 /// Steps that drop privileges. Loading a seccomp filter needs `CAP_SYS_ADMIN`, so it comes first. With
 /// `no_new_privs` it comes last instead, so that the earlier steps are not filtered.
-fn privilege_steps(
-    spec: &Spec,
-    features: &HostFeatures,
-    account: &Account,
-) -> Result<Vec<StageStep>, PlanError> {
+fn privilege_steps(spec: &Spec, features: &HostFeatures, account: &Account) -> Result<Vec<StageStep>, PlanError> {
     let filter = if spec.seccomp {
         let architecture = features.architecture.filter(|_| features.seccomp);
         let architecture = architecture.ok_or(PlanError::NoSeccomp)?;
@@ -337,11 +324,7 @@ fn privilege_steps(
 
 /// Steps that switch to the user and restrict the process to `capabilities`.
 fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
-    let usable = if account.credentials.uid == 0 {
-        capabilities
-    } else {
-        0
-    };
+    let usable = if account.credentials.uid == 0 { capabilities } else { 0 };
     [
         StageStep::DropBounding { keep: capabilities },
         StageStep::Credentials(account.credentials.clone()),

@@ -147,18 +147,9 @@ mod tests {
         assert_eq!(check(text, Some("web"), Some(1000)), "100000+65536");
         assert_eq!(check(text, Some("w"), Some(1001)), "500000+70000");
         assert_eq!(check(text, None, Some(1001)), "500000+70000");
-        assert_eq!(
-            check(text, Some("we"), Some(7)),
-            "there is no range of ids for \"we\""
-        );
-        assert_eq!(
-            check(text, None, Some(100)),
-            "there is no range of ids for \"100\""
-        );
-        assert_eq!(
-            check("", Some("web"), None),
-            "there is no range of ids for \"web\""
-        );
+        assert_eq!(check(text, Some("we"), Some(7)), "there is no range of ids for \"we\"");
+        assert_eq!(check(text, None, Some(100)), "there is no range of ids for \"100\"");
+        assert_eq!(check("", Some("web"), None), "there is no range of ids for \"web\"");
     }
 
     #[test]
@@ -191,10 +182,7 @@ mod tests {
         }
         assert_eq!(bad("web:0:65536"), message("it includes the host's root id"));
         assert_eq!(bad("web:1:65535"), message("it has fewer than 65536 ids"));
-        assert_eq!(
-            bad("web:4294901760:65536"),
-            message("it goes beyond the highest id")
-        );
+        assert_eq!(bad("web:4294901760:65536"), message("it goes beyond the highest id"));
         assert_eq!(bad("web:4294901759:65536"), "4294901759+65536");
         let far = format!("{}web:1:65536", "x:1:1\n".repeat(MAX_LINES));
         assert_eq!(bad(&far), "there is no range of ids for \"web\"");

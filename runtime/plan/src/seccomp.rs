@@ -44,9 +44,8 @@ const ALLOW: u32 = 0x7fff_0000;
 /// `SECCOMP_RET_LOG`: allow the syscall and log it.
 const LOG: u32 = 0x7ffc_0000;
 
-static DEFAULT_PROFILE: LazyLock<Profile> = LazyLock::new(|| {
-    serde_json::from_str(PROFILE).expect("the embedded profile is well-formed, as a test makes sure")
-});
+static DEFAULT_PROFILE: LazyLock<Profile> =
+    LazyLock::new(|| serde_json::from_str(PROFILE).expect("the embedded profile is well-formed, as a test makes sure"));
 
 #[derive(Debug, Deserialize)]
 struct Profile {
@@ -102,9 +101,7 @@ static DEFAULT_FILTERS: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(
 
 /// The default seccomp filter for a container with these capabilities.
 pub(crate) fn filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
-    let mut cached = DEFAULT_FILTERS
-        .iter()
-        .filter(|_| capabilities == capabilities::DEFAULT);
+    let mut cached = DEFAULT_FILTERS.iter().filter(|_| capabilities == capabilities::DEFAULT);
     match cached.find(|(known, _)| *known == architecture) {
         Some((_, program)) => Ok(program.clone()),
         None => compile_default(architecture, capabilities),
@@ -185,14 +182,7 @@ pub(crate) fn first_blocked<'a>(
     let passes = |name: &str, arguments| {
         let number = table.numbers.get(name).copied()?;
         let abi = table.audit;
-        let (return_value, _) = verdict(
-            program,
-            Syscall {
-                abi,
-                number,
-                arguments,
-            },
-        )?;
+        let (return_value, _) = verdict(program, Syscall { abi, number, arguments })?;
         Some(allows_syscall(return_value))
     };
     let mut calls = calls.into_iter();
@@ -224,11 +214,7 @@ fn actions(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeM
     for name in always.chain(by_arch).chain(by_capability).flatten() {
         set(name, Action::Allow);
     }
-    for rule in profile
-        .arg_rules
-        .iter()
-        .filter(|rule| !is_exempt(&rule.unless_cap))
-    {
+    for rule in profile.arg_rules.iter().filter(|rule| !is_exempt(&rule.unless_cap)) {
         let (argument, test) = (rule.arg, rule.test.clone());
         set(&rule.syscall, Action::Check { argument, test });
     }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::host_features::IoWeight;
 use crate::lsm::{Relabel, SelinuxLabels};
 use crate::step::{
-    DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit,
-    ServicePort, Stdin, TerminalSize, is_zero,
+    DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit, ServicePort,
+    Stdin, TerminalSize, is_zero,
 };
 
 /// A container's full configuration. It is stored in the container's record, and every start builds a plan from it.

@@ -435,10 +435,7 @@ pub enum Propagation {
 impl Propagation {
     /// Whether propagation is private, which is the default.
     #[must_use]
-    #[allow(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "the signature that serde asks for"
-    )]
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
     pub fn is_private(&self) -> bool {
         *self == Self::Private
     }

@@ -172,10 +172,7 @@ fn numeric_id(text: &str) -> Result<u32, PlanError> {
 
 fn deduplicate(numbers: Vec<u32>) -> Vec<u32> {
     let mut seen = std::collections::BTreeSet::new();
-    numbers
-        .into_iter()
-        .filter(|number| seen.insert(*number))
-        .collect()
+    numbers.into_iter().filter(|number| seen.insert(*number)).collect()
 }
 
 #[cfg(test)]
@@ -185,8 +182,7 @@ mod tests {
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n# comment\n\nweb:x:33:34:web:/srv:/bin/false\n\
         huge:x:4294967296:0::/:\nminus:x:-1:0::/:\nall:x:4294967295:0::/:\nbadgid:x:7:99999999999::/:\nshort:x\n\
         homeless:x:40:40\n123:x:50:50::/by-name:\n";
-    const GROUP: &str =
-        "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6: web ,other\nhuge:x:4294967296:web\nno:x\n";
+    const GROUP: &str = "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6: web ,other\nhuge:x:4294967296:web\nno:x\n";
 
     fn find(text: &str, more: &[&str]) -> String {
         let accounts = Accounts {
@@ -229,14 +225,8 @@ mod tests {
                 "web:nobody",
                 "unable to find group nobody: no matching entries in group file",
             ),
-            (
-                "short",
-                "unable to find user short: no matching entries in passwd file",
-            ),
-            (
-                "web:no",
-                "unable to find group no: no matching entries in group file",
-            ),
+            ("short", "unable to find user short: no matching entries in passwd file"),
+            ("web:no", "unable to find group no: no matching entries in group file"),
         ] {
             assert_eq!(find(text, &[]), expected, "{text:?}");
         }
@@ -264,10 +254,7 @@ mod tests {
 
     #[test]
     fn resolves_supplementary_groups() {
-        assert_eq!(
-            find("web", &["root", "4", "100"]),
-            "33:34 [34, 4, 6, 0, 100] /srv"
-        );
+        assert_eq!(find("web", &["root", "4", "100"]), "33:34 [34, 4, 6, 0, 100] /srv");
         assert_eq!(
             find("web", &["none"]),
             "Unable to find group none: no matching entries in group file"
@@ -289,10 +276,7 @@ mod tests {
                 Err(PlanError::IdOutOfRange("\u{661}".to_owned())),
             ),
         ] {
-            let accounts = Accounts {
-                passwd,
-                group: ":::\n",
-            };
+            let accounts = Accounts { passwd, group: ":::\n" };
             let found = accounts.find("web", &[]);
             assert_eq!(found.map(|account| account.credentials.uid), expected);
         }

@@ -9,9 +9,9 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use berth_plan::{
-    AppArmor, Architecture, CgroupLayout, DeviceKind, DeviceRule, Endpoint, ExecPlacement, Hierarchy,
-    HostFeatures, IdMap, IdRange, IoWeight, Network, Placement, PlanError, PublishedPort, ResolvedDevice,
-    Selinux, SelinuxContext, Spec, plan, plan_exec, resolve, resolve_exec,
+    AppArmor, Architecture, CgroupLayout, DeviceKind, DeviceRule, Endpoint, ExecPlacement, Hierarchy, HostFeatures,
+    IdMap, IdRange, IoWeight, Network, Placement, PlanError, PublishedPort, ResolvedDevice, Selinux, SelinuxContext,
+    Spec, plan, plan_exec, resolve, resolve_exec,
 };
 use berth_wire::docker::{CreateRequest, ExecConfig, ExecStart, ImageConfig};
 use serde_json::Value;
@@ -155,24 +155,17 @@ impl Case {
     fn plan(&self) -> Result<Vec<String>, PlanError> {
         let features = self.features();
         let mut request = self.request.clone();
-        if request.config.cmd.is_none()
-            && request.config.entrypoint.is_none()
-            && self.image.entrypoint.is_none()
-        {
+        if request.config.cmd.is_none() && request.config.entrypoint.is_none() && self.image.entrypoint.is_none() {
             request.config.cmd = Self::plain(self.v2).request.config.cmd;
         }
         let spec = resolve(&request, &self.image, ID, "name", &features)?;
         if let Some(exec) = &self.exec {
             return exec_plan(exec, &spec, &features);
         }
-        let ports = spec
-            .published
-            .iter()
-            .zip(32768..)
-            .map(|(port, free)| PublishedPort {
-                host_port: if port.host_port == 0 { free } else { port.host_port },
-                ..port.clone()
-            });
+        let ports = spec.published.iter().zip(32768..).map(|(port, free)| PublishedPort {
+            host_port: if port.host_port == 0 { free } else { port.host_port },
+            ..port.clone()
+        });
         let placement = Placement {
             container_dir: PathBuf::from("/data/c"),
             passwd: PASSWD.to_owned(),
@@ -199,36 +192,32 @@ impl Case {
 
 /// Resolves every requested device to a fake node with major number 10.
 fn devices(spec: &Spec) -> Vec<ResolvedDevice> {
-    let found = spec
-        .devices
-        .iter()
-        .zip(100..)
-        .map(|(request, minor)| ResolvedDevice {
-            source: request.host.clone(),
-            path: request.container.clone(),
+    let found = spec.devices.iter().zip(100..).map(|(request, minor)| ResolvedDevice {
+        source: request.host.clone(),
+        path: request.container.clone(),
+        kind: if request.host.ends_with("disk") {
+            DeviceKind::Block
+        } else {
+            DeviceKind::Character
+        },
+        major: 10,
+        minor,
+        mode: 0o660,
+        uid: 0,
+        gid: 6,
+        rule: DeviceRule {
             kind: if request.host.ends_with("disk") {
                 DeviceKind::Block
             } else {
                 DeviceKind::Character
             },
-            major: 10,
-            minor,
-            mode: 0o660,
-            uid: 0,
-            gid: 6,
-            rule: DeviceRule {
-                kind: if request.host.ends_with("disk") {
-                    DeviceKind::Block
-                } else {
-                    DeviceKind::Character
-                },
-                major: Some(10),
-                minor: Some(minor),
-                read: request.read,
-                write: request.write,
-                mknod: request.mknod,
-            },
-        });
+            major: Some(10),
+            minor: Some(minor),
+            read: request.read,
+            write: request.write,
+            mknod: request.mknod,
+        },
+    });
     found.collect()
 }
 
@@ -300,9 +289,7 @@ fn render_fields(fields: &Value) -> String {
         Value::Number(number) if ["keep", "permitted", "effective"].contains(&key.as_str()) => {
             Some(format!(" {key}={:#x}", number.as_u64().expect("a mask")))
         }
-        Value::Number(number) if key == "mode" => {
-            Some(format!(" {key}={:o}", number.as_u64().expect("a mode")))
-        }
+        Value::Number(number) if key == "mode" => Some(format!(" {key}={:o}", number.as_u64().expect("a mode"))),
         Value::Bool(true) => Some(format!(" {key}")),
         Value::Number(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
             Some(format!(" {key}={}", render_value(value)))
@@ -321,11 +308,7 @@ fn render_value(value: &Value) -> String {
             format!("{}+{}", object["first"], object["count"])
         }
         Value::Object(object) if object.contains_key("groups") => {
-            format!(
-                "{}/{}",
-                render_value(&object["users"]),
-                render_value(&object["groups"])
-            )
+            format!("{}/{}", render_value(&object["users"]), render_value(&object["groups"]))
         }
         Value::Object(object) if object.contains_key("rows") => {
             format!("{}x{}", object["rows"], object["columns"])
@@ -339,20 +322,13 @@ fn render_value(value: &Value) -> String {
                 format!("({})", names.join(","))
             }
         },
-        Value::Array(list) => format!(
-            "[{}]",
-            list.iter().map(render_value).collect::<Vec<_>>().join(" ")
-        ),
+        Value::Array(list) => format!("[{}]", list.iter().map(render_value).collect::<Vec<_>>().join(" ")),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.to_string(),
     }
 }
 
 fn rule(rule: &Value) -> String {
-    let number = |key: &str| {
-        rule[key]
-            .as_u64()
-            .map_or("*".to_owned(), |number| number.to_string())
-    };
+    let number = |key: &str| rule[key].as_u64().map_or("*".to_owned(), |number| number.to_string());
     let kind = rule["kind"].as_str().expect("a kind").to_ascii_lowercase();
     let chars = [("read", 'r'), ("write", 'w'), ("mknod", 'm')];
     let access: String = chars
@@ -411,10 +387,7 @@ fn render(name: &str, text: &str) -> String {
     format!("{header}\n\n{}\n", body.join("\n"))
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the crate writes no files, its test may"
-)]
+#[allow(clippy::disallowed_methods, reason = "the crate writes no files, its test may")]
 fn write_actual(name: &str, text: &str) -> PathBuf {
     let actual_path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     fs::write(&actual_path, text).expect("the target directory");

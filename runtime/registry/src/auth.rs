@@ -64,8 +64,7 @@ fn parse_challenges(text: &str) -> Vec<Challenge> {
 fn supported_challenge(scheme: &str, pairs: &[(String, String)]) -> Option<Challenge> {
     let value = |name: &str| {
         let pair = pairs.iter().find(|(key, _)| key == name);
-        pair.map(|(_, value)| value.clone())
-            .filter(|value| !value.is_empty())
+        pair.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
     };
     match scheme {
         "basic" => Some(Challenge::Basic),

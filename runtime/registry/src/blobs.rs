@@ -67,12 +67,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the blob is missing, retries are exhausted or the receiver is dropped. Chunks already sent remain valid.
-    pub async fn download(
-        &self,
-        blob: &Descriptor,
-        from: u64,
-        to: &Sender<Bytes>,
-    ) -> Result<(), RegistryError> {
+    pub async fn download(&self, blob: &Descriptor, from: u64, to: &Sender<Bytes>) -> Result<(), RegistryError> {
         let mut offset = from;
         let mut tries = 0;
         loop {
@@ -125,10 +120,7 @@ impl Repository {
             .headers()
             .get(CONTENT_RANGE)
             .and_then(|value| value.to_str().ok());
-        if skip == 0
-            && *offset > 0
-            && !range.is_some_and(|range| range.starts_with(&format!("bytes {offset}-")))
-        {
+        if skip == 0 && *offset > 0 && !range.is_some_and(|range| range.starts_with(&format!("bytes {offset}-"))) {
             return Err(RegistryError::unexpected(
                 host,
                 "it sent the wrong byte range of a blob",

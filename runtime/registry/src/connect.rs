@@ -71,11 +71,7 @@ impl Read for RegistryConnection {
 }
 
 impl Write for RegistryConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -127,12 +123,10 @@ impl Connector {
         let host = host_of(uri.host().unwrap_or_default()).to_owned();
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
-        let addresses =
-            addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
+        let addresses = addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
         let addresses: Vec<SocketAddr> = addresses.collect();
         let stream = TcpStream::connect(addresses.as_slice()).await;
-        let stream =
-            stream.map_err(|error| format!("dial tcp {host}:{port}: {}", os_error_message(&error)))?;
+        let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {}", os_error_message(&error)))?;
         drop(stream.set_nodelay(true));
         if is_secure {
             self.tls_handshake(stream, &uri).await
@@ -141,15 +135,8 @@ impl Connector {
         }
     }
 
-    async fn tls_handshake(
-        &self,
-        stream: impl Stream + 'static,
-        uri: &Uri,
-    ) -> Result<RegistryConnection, BoxError> {
-        let authority = uri
-            .authority()
-            .map(http::uri::Authority::as_str)
-            .unwrap_or_default();
+    async fn tls_handshake(&self, stream: impl Stream + 'static, uri: &Uri) -> Result<RegistryConnection, BoxError> {
+        let authority = uri.authority().map(http::uri::Authority::as_str).unwrap_or_default();
         let connector = self.trust.connector(authority)?;
         let name = ServerName::try_from(host_of(uri.host().unwrap_or_default()).to_owned())?;
         Ok(RegistryConnection::new(connector.connect(name, stream).await?))
@@ -157,10 +144,7 @@ impl Connector {
 }
 
 /// Returns the proxy for a URI. Loopback addresses are never proxied.
-pub(crate) fn proxy_for(
-    proxies: &Matcher,
-    uri: &Uri,
-) -> Option<hyper_util::client::proxy::matcher::Intercept> {
+pub(crate) fn proxy_for(proxies: &Matcher, uri: &Uri) -> Option<hyper_util::client::proxy::matcher::Intercept> {
     let host = host_of(uri.host()?);
     let is_loopback = host == "localhost"
         || host

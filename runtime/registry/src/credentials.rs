@@ -59,10 +59,7 @@ impl Credentials {
     /// send the header, and many send `123` or `{}`.
     #[must_use]
     pub fn from_header(text: &str) -> Option<Self> {
-        let bytes = BASE64_URL
-            .decode(text)
-            .or_else(|_| BASE64_STANDARD.decode(text))
-            .ok()?;
+        let bytes = BASE64_URL.decode(text).or_else(|_| BASE64_STANDARD.decode(text)).ok()?;
         Self::from_json(&bytes)
     }
 
@@ -87,9 +84,7 @@ impl Credentials {
     /// If `auth` is not `username:password` in base64.
     pub fn normalized(mut self) -> Result<Self, CredentialsError> {
         if self.username.is_empty() && !self.auth.is_empty() {
-            let bytes = BASE64_STANDARD
-                .decode(self.auth.trim())
-                .map_err(|_| CredentialsError)?;
+            let bytes = BASE64_STANDARD.decode(self.auth.trim()).map_err(|_| CredentialsError)?;
             let text = String::from_utf8(bytes).map_err(|_| CredentialsError)?;
             let (name, password) = text.split_once(':').ok_or(CredentialsError)?;
             // Some clients append a NUL byte to the password.
@@ -142,9 +137,7 @@ mod tests {
     #[test]
     fn parses_registry_auth_headers() {
         // An empty value, and `{}`, `123`, `""` and `null`, raw or in base64.
-        for anonymous in [
-            "", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg==",
-        ] {
+        for anonymous in ["", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg=="] {
             assert_eq!(Credentials::from_header(anonymous), None, "{anonymous}");
         }
         let sent = Credentials {

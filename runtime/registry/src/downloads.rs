@@ -49,15 +49,9 @@ impl Registries {
     pub async fn download(&self, url: &str, limit: u64) -> Result<WebFile, RegistryError> {
         let parsed = encode_url(url).parse::<Uri>();
         let parsed = parsed.map_err(|error| RegistryError::unexpected(url, error.to_string()))?;
-        let host = parsed
-            .authority()
-            .map(http::uri::Authority::as_str)
-            .unwrap_or_default();
+        let host = parsed.authority().map(http::uri::Authority::as_str).unwrap_or_default();
         if !matches!(parsed.scheme_str(), Some("http" | "https")) || host.is_empty() {
-            return Err(RegistryError::unexpected(
-                url,
-                "only http:// and https:// are fetched",
-            ));
+            return Err(RegistryError::unexpected(url, "only http:// and https:// are fetched"));
         }
         let name = file_name_from_path(parsed.path());
         let repository = self.repository(host, "", None);
@@ -108,8 +102,7 @@ impl WebFile {
         let mut remaining = self.limit;
         loop {
             let frame = timeout(IDLE_TIMEOUT, self.body.frame()).await;
-            let frame =
-                frame.map_err(|_| RegistryError::unreachable(&self.url, "the server has stopped sending"))?;
+            let frame = frame.map_err(|_| RegistryError::unreachable(&self.url, "the server has stopped sending"))?;
             let Some(frame) = frame else { return Ok(()) };
             let frame = frame.map_err(|error| RegistryError::unreachable(&self.url, error))?;
             let Ok(chunk) = frame.into_data() else { continue };
@@ -219,10 +212,7 @@ mod tests {
                 "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n0123456789a",
                 Err("longer than 10 bytes"),
             ),
-            (
-                "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123",
-                Err("http://"),
-            ),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123", Err("http://")),
             (
                 "HTTP/1.1 404 Not Found\r\nContent-Length: 5\r\n\r\nnone\n",
                 Err("404 Not Found: none"),

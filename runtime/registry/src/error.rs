@@ -73,9 +73,7 @@ impl RegistryError {
     pub fn kind(&self) -> RegistryErrorKind {
         match self {
             Self::Rejected { status: 404, .. } => RegistryErrorKind::NotFound,
-            Self::Rejected {
-                status: 401 | 403, ..
-            } => RegistryErrorKind::Denied,
+            Self::Rejected { status: 401 | 403, .. } => RegistryErrorKind::Denied,
             Self::Rejected { status: 429, .. } => RegistryErrorKind::RateLimited,
             Self::Rejected { status: 500.., .. } | Self::Unreachable { .. } => RegistryErrorKind::Temporary,
             Self::Rejected { .. }

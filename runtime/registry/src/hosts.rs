@@ -17,9 +17,7 @@ pub(crate) const HUB_INDEX: &str = "index.docker.io";
 
 /// Normalizes a login address, which may be a URL, to a registry name.
 pub(crate) fn registry_of(address: &str) -> &str {
-    let plain = address
-        .trim_start_matches("https://")
-        .trim_start_matches("http://");
+    let plain = address.trim_start_matches("https://").trim_start_matches("http://");
     match plain.split('/').next().unwrap_or(plain) {
         "" | HUB | HUB_INDEX | HUB_HOST => HUB,
         host => host,
@@ -132,9 +130,7 @@ impl RegistryOptions {
         self.insecure.iter().any(|entry| {
             entry == authority
                 || entry == host
-                || address.is_some_and(|address| {
-                    parse_cidr(entry).is_some_and(|network| contains(network, address))
-                })
+                || address.is_some_and(|address| parse_cidr(entry).is_some_and(|network| contains(network, address)))
         })
     }
 }
@@ -231,10 +227,7 @@ mod tests {
 
     #[test]
     fn matches_insecure_registries() {
-        let options = options(
-            &["10.1.0.0/16", "registry.lan", "other.lan:5000", "fd00::/8"],
-            &[],
-        );
+        let options = options(&["10.1.0.0/16", "registry.lan", "other.lan:5000", "fd00::/8"], &[]);
         options.validate().unwrap();
         for host in [
             "10.1.2.3:5000",

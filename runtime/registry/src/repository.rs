@@ -5,9 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use berth_wire::docker::nullable;
-use berth_wire::oci::{
-    DOCKER_LIST, DOCKER_MANIFEST, Descriptor, MAX_DOCUMENT, OCI_INDEX, OCI_MANIFEST, is_digest,
-};
+use berth_wire::oci::{DOCKER_LIST, DOCKER_MANIFEST, Descriptor, MAX_DOCUMENT, OCI_INDEX, OCI_MANIFEST, is_digest};
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LINK};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
@@ -108,15 +106,11 @@ impl Registries {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(30))
             .build(connector);
-        let endpoints = self
-            .options
-            .hosts(registry)
-            .into_iter()
-            .map(|host| RegistryEndpoint {
-                scheme: OnceCell::new_with(host.scheme),
-                host,
-                auth_headers: Mutex::default(),
-            });
+        let endpoints = self.options.hosts(registry).into_iter().map(|host| RegistryEndpoint {
+            scheme: OnceCell::new_with(host.scheme),
+            host,
+            auth_headers: Mutex::default(),
+        });
         Repository {
             endpoints: endpoints.collect(),
             client,
@@ -141,22 +135,14 @@ impl Registries {
 impl Repository {
     /// The endpoint of the registry itself, as opposed to a mirror.
     pub(crate) fn upstream(&self) -> &RegistryEndpoint {
-        self.endpoints
-            .last()
-            .expect("the registry itself is always there")
+        self.endpoints.last().expect("the registry itself is always there")
     }
 
     async fn login(&self) -> Result<Option<String>, RegistryError> {
         let endpoint = self.upstream();
         let root = self.url(endpoint, "/v2/").await?;
         let response = self
-            .exchange(
-                endpoint,
-                &Method::GET,
-                root.clone(),
-                HeaderMap::new(),
-                empty_body(),
-            )
+            .exchange(endpoint, &Method::GET, root.clone(), HeaderMap::new(), empty_body())
             .await?;
         let auth_challenge = match (response.status(), challenge(response.headers())) {
             (StatusCode::UNAUTHORIZED, Some(auth_challenge)) => auth_challenge,
@@ -245,11 +231,7 @@ impl Repository {
         while let Some(path) = next.filter(|_| tags.len() < MAX_TAGS) {
             let endpoint = self.upstream();
             let response = self
-                .request(
-                    endpoint,
-                    &RegistryRequest::new(Method::GET, path, "pull"),
-                    empty_body(),
-                )
+                .request(endpoint, &RegistryRequest::new(Method::GET, path, "pull"), empty_body())
                 .await?;
             next = next_page(response.headers());
             let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
@@ -265,12 +247,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the registry rejects the manifest.
-    pub async fn put_manifest(
-        &self,
-        version: &str,
-        manifest: &[u8],
-        media_type: &str,
-    ) -> Result<(), RegistryError> {
+    pub async fn put_manifest(&self, version: &str, manifest: &[u8], media_type: &str) -> Result<(), RegistryError> {
         let request = RegistryRequest::new(Method::PUT, format!("/manifests/{version}"), "pull,push")
             .header(CONTENT_TYPE, media_type);
         let put = || {
@@ -291,13 +268,8 @@ impl Repository {
         limit: usize,
     ) -> Result<Bytes, RegistryError> {
         let host = &self.upstream().host.authority;
-        let body = timeout(
-            RESPONSE_TIMEOUT,
-            Limited::new(response.into_body(), limit).collect(),
-        )
-        .await;
-        let body =
-            body.map_err(|_| RegistryError::unreachable(host, "timed out reading the response body"))?;
+        let body = timeout(RESPONSE_TIMEOUT, Limited::new(response.into_body(), limit).collect()).await;
+        let body = body.map_err(|_| RegistryError::unreachable(host, "timed out reading the response body"))?;
         Ok(body
             .map_err(|error| RegistryError::unreachable(host, error))?
             .to_bytes())

@@ -136,12 +136,7 @@ impl Repository {
                 Err(response_error(host, response).await)
             };
         }
-        let auth_headers = || {
-            endpoint
-                .auth_headers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let auth_headers = || endpoint.auth_headers.lock().unwrap_or_else(PoisonError::into_inner);
         let scope = self.scope(request);
         let mut headers = request.headers.clone();
         let cached = auth_headers().get(&scope).cloned();
@@ -231,11 +226,7 @@ impl Repository {
                 }
             }
         });
-        parse(format!(
-            "{}://{host}{}{path}",
-            scheme.await?,
-            endpoint.host.prefix
-        ))
+        parse(format!("{}://{host}{}{path}", scheme.await?, endpoint.host.prefix))
     }
 
     /// Sends a request and follows redirects. The `Authorization` header is not forwarded to other hosts.
@@ -281,21 +272,15 @@ impl Repository {
             };
             let response = timeout(limit, self.client.request(request)).await;
             let describe_request = || format!("Get \"{url}\"");
-            let response = response.map_err(|_| {
-                RegistryError::unreachable(&describe_request(), "timed out waiting for a response")
-            })?;
-            let response =
-                response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
+            let response = response
+                .map_err(|_| RegistryError::unreachable(&describe_request(), "timed out waiting for a response"))?;
+            let response = response.map_err(|error| RegistryError::unreachable(&describe_request(), error))?;
             if !response.status().is_redirection() || !matches!(*method, Method::GET | Method::HEAD) {
                 return Ok(response);
             }
-            let next = response
-                .headers()
-                .get(LOCATION)
-                .and_then(|value| value.to_str().ok());
+            let next = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
             let next = next.and_then(|next| resolve_location(&url, next));
-            let next =
-                next.ok_or_else(|| RegistryError::unexpected(host, "redirect has no valid location"))?;
+            let next = next.ok_or_else(|| RegistryError::unexpected(host, "redirect has no valid location"))?;
             if policy == RedirectPolicy::HttpsOnly {
                 check_no_tls_downgrade(endpoint, &url, &next)?;
             }
@@ -342,10 +327,7 @@ pub(crate) fn resolve_location(from: &Uri, to: &str) -> Option<Uri> {
     if to.starts_with('/') {
         return format!("{origin}{to}").parse().ok();
     }
-    let directory = from
-        .path()
-        .rsplit_once('/')
-        .map_or("", |(directory, _)| directory);
+    let directory = from.path().rsplit_once('/').map_or("", |(directory, _)| directory);
     format!("{origin}{directory}/{to}").parse().ok()
 }
 
@@ -413,11 +395,7 @@ mod tests {
                 "https://r.example.org/v2/a/blobs/uploads/1?x=y",
                 true,
             ),
-            (
-                "https://r.example.org/v2/",
-                "https://R.example.org:443/upload",
-                true,
-            ),
+            ("https://r.example.org/v2/", "https://R.example.org:443/upload", true),
             ("http://r.example.org/v2/", "https://r.example.org/v2/", true),
             (
                 "http://r.example.org:5000/v2/",
@@ -425,16 +403,8 @@ mod tests {
                 true,
             ),
             ("https://r.example.org/v2/", "http://r.example.org/upload", false),
-            (
-                "https://r.example.org/v2/",
-                "https://r.example.org:8443/upload",
-                false,
-            ),
-            (
-                "https://r.example.org/v2/",
-                "https://storage.example.org/upload",
-                false,
-            ),
+            ("https://r.example.org/v2/", "https://r.example.org:8443/upload", false),
+            ("https://r.example.org/v2/", "https://storage.example.org/upload", false),
             (
                 "https://r.example.org/v2/",
                 "https://r.example.org@other.test/upload",
@@ -443,11 +413,7 @@ mod tests {
             ("http://127.0.0.1:5000/v2/", "http://127.0.0.2:5000/upload", false),
         ] {
             let uri = |text: &str| text.parse::<Uri>().unwrap();
-            assert_eq!(
-                may_forward_credentials(&uri(from), &uri(to)),
-                allowed,
-                "{from} to {to}"
-            );
+            assert_eq!(may_forward_credentials(&uri(from), &uri(to)), allowed, "{from} to {to}");
         }
     }
 }

@@ -34,9 +34,7 @@ impl Registries {
         credentials: Option<Credentials>,
     ) -> Result<Vec<SearchResult>, RegistryError> {
         let (registry, query) = split_term(term);
-        self.repository(registry, "", credentials)
-            .search(query, limit)
-            .await
+        self.repository(registry, "", credentials).search(query, limit).await
     }
 }
 
@@ -65,16 +63,8 @@ impl Repository {
     async fn search(&self, query: &str, limit: u8) -> Result<Vec<SearchResult>, RegistryError> {
         let endpoint = self.upstream();
         let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
-        let url = self
-            .url(endpoint, &format!("/v1/search?q={query}&n={limit}"))
-            .await?;
-        let request = self.exchange(
-            endpoint,
-            &Method::GET,
-            url.clone(),
-            HeaderMap::new(),
-            empty_body(),
-        );
+        let url = self.url(endpoint, &format!("/v1/search?q={query}&n={limit}")).await?;
+        let request = self.exchange(endpoint, &Method::GET, url.clone(), HeaderMap::new(), empty_body());
         let mut response = request.await?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(challenge) = challenge(response.headers())

@@ -80,19 +80,9 @@ impl Repository {
             let reason = format!("the registry wants the password to be sent to {realm}, which has no TLS");
             return Err(RegistryError::unexpected(host, reason));
         }
-        let mut query: Vec<(&str, &str)> = service
-            .iter()
-            .map(|service| ("service", service.as_str()))
-            .collect();
-        let scopes = scope
-            .or(challenge_scope.as_deref())
-            .unwrap_or_default()
-            .split(' ');
-        query.extend(
-            scopes
-                .filter(|scope| !scope.is_empty())
-                .map(|scope| ("scope", scope)),
-        );
+        let mut query: Vec<(&str, &str)> = service.iter().map(|service| ("service", service.as_str())).collect();
+        let scopes = scope.or(challenge_scope.as_deref()).unwrap_or_default().split(' ');
+        query.extend(scopes.filter(|scope| !scope.is_empty()).map(|scope| ("scope", scope)));
         if scope.is_none() {
             query.extend([("offline_token", "true"), ("client_id", "berth")]);
         }
@@ -109,9 +99,7 @@ impl Repository {
         let authority = authority.rsplit('@').next().unwrap_or_default();
         let is_on_insecure_registry_host =
             endpoint.host.insecure && host_of(authority) == host_of(&endpoint.host.authority);
-        uri.scheme_str() == Some("https")
-            || is_on_insecure_registry_host
-            || self.options.is_insecure(authority)
+        uri.scheme_str() == Some("https") || is_on_insecure_registry_host || self.options.is_insecure(authority)
     }
 
     /// Fetches a bearer token from the token server.

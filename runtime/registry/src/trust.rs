@@ -45,12 +45,10 @@ impl TlsConfigCache {
         if let Some(config) = configs.get(authority) {
             return Ok(TlsConnector::from(Arc::clone(config)));
         }
-        let config = self
-            .config(authority)
-            .map_err(|reason| RegistryError::Certificates {
-                host: authority.to_owned(),
-                reason,
-            })?;
+        let config = self.config(authority).map_err(|reason| RegistryError::Certificates {
+            host: authority.to_owned(),
+            reason,
+        })?;
         let config = Arc::new(config);
         configs.insert(authority.to_owned(), Arc::clone(&config));
         Ok(TlsConnector::from(config))
@@ -81,9 +79,7 @@ impl TlsConfigCache {
                 );
             }
             if trusted.is_empty() {
-                return Err(
-                    "this system has no trusted CA certificates (package ca-certificates)".to_owned(),
-                );
+                return Err("this system has no trusted CA certificates (package ca-certificates)".to_owned());
             }
             Arc::new(CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(
                 trusted,
@@ -100,8 +96,7 @@ impl TlsConfigCache {
             Some((cert, key)) => {
                 let read = |path: &Path| Pem::read(path).map_err(|error| error.to_string());
                 let identity = TlsIdentity::new(&read(&cert)?, &read(&key)?, &provider);
-                let identity =
-                    identity.map_err(|_| format!("{} and its key do not match", cert.display()))?;
+                let identity = identity.map_err(|_| format!("{} and its key do not match", cert.display()))?;
                 builder.with_client_cert_resolver(identity.resolver())
             }
         };

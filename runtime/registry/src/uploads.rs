@@ -72,9 +72,7 @@ impl Repository {
         let mut attempts = 1;
         loop {
             match self.send(blob, read()).await {
-                Err(error) if error.kind() == RegistryErrorKind::Temporary && attempts < MAX_ATTEMPTS => {
-                    attempts += 1
-                }
+                Err(error) if error.kind() == RegistryErrorKind::Temporary && attempts < MAX_ATTEMPTS => attempts += 1,
                 sent => return sent.map(|()| UploadOutcome::Sent),
             }
         }
@@ -101,13 +99,9 @@ impl Repository {
     {
         let endpoint = self.upstream();
         let host = &endpoint.host.authority;
-        let request =
-            RegistryRequest::new(Method::POST, "/blobs/uploads/", "pull,push").header(CONTENT_LENGTH, "0");
+        let request = RegistryRequest::new(Method::POST, "/blobs/uploads/", "pull,push").header(CONTENT_LENGTH, "0");
         let started = self.request(endpoint, &request, empty_body()).await?;
-        let location = started
-            .headers()
-            .get(LOCATION)
-            .and_then(|value| value.to_str().ok());
+        let location = started.headers().get(LOCATION).and_then(|value| value.to_str().ok());
         let base = self.url_of(endpoint, "/blobs/uploads/").await?;
         let location = location.and_then(|location| resolve_location(&base, location));
         let location =

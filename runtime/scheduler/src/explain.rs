@@ -17,22 +17,14 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
     let ledger = ResourceLedger::of(state);
     for group in groups(state.containers.iter()) {
         let description = describe_failover(&ledger, &group);
-        fail_over.extend(
-            group
-                .members
-                .iter()
-                .map(|member| (member.id, description.clone())),
-        );
+        fail_over.extend(group.members.iter().map(|member| (member.id, description.clone())));
     }
     let rows = state.containers.iter().map(|(id, container)| {
         let plan = container.clone_plan();
         PlacementRow {
             id: id.clone(),
             name: container.name().to_owned(),
-            host: container
-                .host()
-                .map_or("", |host| state.host_name(host))
-                .to_owned(),
+            host: container.host().map_or("", |host| state.host_name(host)).to_owned(),
             is_settled: container.state() == ContainerState::Settled
                 && container.order.is_none()
                 && !is_arriving(state, container),
@@ -56,10 +48,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
 /// The last rejection of a request for this name.
 #[must_use]
 pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
-    let rejections = state
-        .rejections
-        .iter()
-        .filter(|(_, rejection)| rejection.name == name);
+    let rejections = state.rejections.iter().filter(|(_, rejection)| rejection.name == name);
     let (id, rejection) = rejections.max_by_key(|(_, rejection)| rejection.index)?;
     Some(PlacementRow {
         id: id.clone(),
@@ -91,10 +80,7 @@ fn progress(state: &State, container: &Container) -> Option<String> {
     if container.is_settled() && is_arriving(state, container) {
         return Some(format!("is starting on {host}"));
     }
-    let is_in_group = container
-        .plan
-        .as_ref()
-        .is_some_and(|plan| plan.handover.len() > 1);
+    let is_in_group = container.plan.as_ref().is_some_and(|plan| plan.handover.len() > 1);
     if is_in_group && container.is_handing_over() && container.is_old_stopped() {
         return Some(format!("waits until its group has started on {host}"));
     }
@@ -114,10 +100,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     if !group.fails_over() {
         return "it waits for that host: only running containers with a restart policy move".to_owned();
     }
-    let mut demand = PlacementQuery::new(
-        ledger,
-        group.members.iter().map(|member| (member.id, member.container)),
-    );
+    let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
     demand.filters = vec![
         HostCheck::NoneOf(String::new(), vec![group.current_host()]),
         HostCheck::can_fetch(state, group, 0),
@@ -130,9 +113,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     if let Some(network) = networks::conflicting_name(state, group, first) {
         let hosts = state.hosts.keys().map(String::as_str);
         let taken = hosts.filter(|host| networks::conflicting_name(state, group, host).is_some());
-        demand
-            .filters
-            .push(HostCheck::NoneOf(String::new(), taken.collect()));
+        demand.filters.push(HostCheck::NoneOf(String::new(), taken.collect()));
         let Some(other) = failover_host(ledger, group, &demand) else {
             return format!("it moves only if another host can replace its own network {network}");
         };
@@ -153,11 +134,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
 }
 
 /// The host that a group would fail over to. The standby may have run out of capacity since it was chosen.
-fn failover_host<'a>(
-    ledger: &ResourceLedger<'a>,
-    group: &Group<'a>,
-    demand: &PlacementQuery<'a>,
-) -> Option<&'a str> {
+fn failover_host<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, demand: &PlacementQuery<'a>) -> Option<&'a str> {
     let plan = group.first().container.plan.as_ref();
     let standby = plan.and_then(|plan| ledger.account(&plan.standby));
     let standby = standby.filter(|account| demand.fits(ledger, account));

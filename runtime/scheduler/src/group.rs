@@ -111,8 +111,7 @@ impl<'a> Group<'a> {
 
     /// The members started by a failover: those that fail over themselves, plus their running transitive dependencies.
     pub(crate) fn started_by_fail_over(&self) -> BTreeSet<&'a str> {
-        let mut pending: Vec<&GroupMember<'a>> =
-            self.members.iter().filter(|member| member.fails_over()).collect();
+        let mut pending: Vec<&GroupMember<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
         let mut started = BTreeSet::new();
         while let Some(member) = pending.pop() {
             if started.insert(member.id) {
@@ -136,20 +135,13 @@ pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Conta
         .filter_map(|(id, container)| GroupMember::of(id, container))
         .collect();
     members.sort_by_cached_key(|member| member.request.index);
-    let referenced = members
-        .iter()
-        .flat_map(|member| &member.observed.requirements.ties);
+    let referenced = members.iter().flat_map(|member| &member.observed.requirements.ties);
     let referenced: BTreeSet<&str> = referenced.filter_map(LocalResource::container).collect();
     // Union-find: each member points to an older member of its group, and the oldest points to itself.
     let mut parents: Vec<usize> = (0..members.len()).collect();
     let mut first_with: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
-        let ties = member
-            .observed
-            .requirements
-            .ties
-            .iter()
-            .filter_map(LocalResource::id);
+        let ties = member.observed.requirements.ties.iter().filter_map(LocalResource::id);
         for tie in ties.chain(referenced.contains(member.id).then_some(member.id)) {
             let other = find_root(&mut parents, *first_with.entry(tie).or_insert(index));
             let own = find_root(&mut parents, index);
@@ -183,13 +175,8 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
         .containers
         .iter()
         .filter(|(_, container)| container.host() == Some(host));
-    let pinned = groups(on_host)
-        .into_iter()
-        .filter(|group| group.pin_reason().is_some());
-    pinned
-        .flat_map(|group| group.members)
-        .map(|member| member.id)
-        .collect()
+    let pinned = groups(on_host).into_iter().filter(|group| group.pin_reason().is_some());
+    pinned.flat_map(|group| group.members).map(|member| member.id).collect()
 }
 
 /// A host's containers that a failover starts only because other containers depend on them.

@@ -68,10 +68,7 @@ impl HostSelection<'_> {
 }
 
 impl<'a> PlacementQuery<'a> {
-    pub(crate) fn new(
-        ledger: &ResourceLedger<'a>,
-        members: impl Iterator<Item = (&'a str, &'a Container)>,
-    ) -> Self {
+    pub(crate) fn new(ledger: &ResourceLedger<'a>, members: impl Iterator<Item = (&'a str, &'a Container)>) -> Self {
         let with_request = |(id, item): (&'a str, &'a Container)| Some((id, item, &**item.request.as_ref()?));
         let members: Vec<_> = members.filter_map(with_request).collect();
         let mut replaced: Vec<&Container> = members.iter().map(|(_, container, _)| *container).collect();
@@ -98,11 +95,7 @@ impl<'a> PlacementQuery<'a> {
     fn rules(&self, is_soft: bool) -> impl Iterator<Item = HostCheck<'a>> {
         self.requests().flat_map(move |request| {
             let wanted = move |rule: &&Rule| rule.is_soft() == is_soft;
-            let constraints = request
-                .constraints
-                .iter()
-                .filter(wanted)
-                .map(HostCheck::Constraint);
+            let constraints = request.constraints.iter().filter(wanted).map(HostCheck::Constraint);
             constraints.chain(request.affinities.iter().filter(wanted).map(HostCheck::Affinity))
         })
     }
@@ -111,8 +104,7 @@ impl<'a> PlacementQuery<'a> {
     pub(crate) fn reachability_preferences(&self, state: &'a State) -> [HostCheck<'a>; 2] {
         [true, false].map(|client_host_only| {
             let counts = |host: &str| {
-                state.is_ready(host)
-                    && (!client_host_only || self.requests().any(|request| request.asked == host))
+                state.is_ready(host) && (!client_host_only || self.requests().any(|request| request.asked == host))
             };
             let faults = state.faults.iter().filter(|(host, _)| counts(host));
             let hosts = faults
@@ -177,11 +169,7 @@ impl<'a> PlacementQuery<'a> {
             HostCheck::Ready => account.is_ready,
             HostCheck::Active => account.availability() == Availability::Active,
             HostCheck::SupportedVersion => account.host.takes_containers,
-            HostCheck::Architecture(name) => account
-                .host
-                .facts
-                .get("architecture")
-                .is_none_or(|own| own == name),
+            HostCheck::Architecture(name) => account.host.facts.get("architecture").is_none_or(|own| own == name),
             HostCheck::Constraint(rule) => satisfies_constraint(rule, account),
             HostCheck::Affinity(rule) => self.satisfies_affinity(rule, ledger, account),
             HostCheck::Memory(bytes) => {
@@ -197,12 +185,7 @@ impl<'a> PlacementQuery<'a> {
                 others.saturating_add(*nanos) <= account.total_nano_cpus()
             }
             HostCheck::Ports(ports) => ports.iter().all(|port| {
-                let own = || {
-                    freed()
-                        .flat_map(|(_, ports)| ports)
-                        .filter(|item| item == port)
-                        .count()
-                };
+                let own = || freed().flat_map(|(_, ports)| ports).filter(|item| item == port).count();
                 account.ports.get(port).is_none_or(|holders| *holders <= own())
             }),
             HostCheck::Slots(count) => {
@@ -211,27 +194,18 @@ impl<'a> PlacementQuery<'a> {
                     .and_then(|slots| slots.parse::<usize>().ok());
                 slots.is_none_or(|slots| account.count.saturating_sub(freed().count()) + count <= slots)
             }
-            HostCheck::Images => self
-                .requests()
-                .all(|request| account.has_image(&request.image.id)),
+            HostCheck::Images => self.requests().all(|request| account.has_image(&request.image.id)),
         }
     }
 
     fn satisfies_affinity(&self, rule: &Rule, ledger: &ResourceLedger<'_>, account: &HostUsage<'_>) -> bool {
         if rule.key().eq_ignore_ascii_case("image") {
-            let images = account
-                .status
-                .into_iter()
-                .flat_map(|status| &status.inventory.images);
+            let images = account.status.into_iter().flat_map(|status| &status.inventory.images);
             return rule.is_satisfied_by(images.flat_map(|(id, names)| image_references(id, names)));
         }
         let match_by_name = rule.key().eq_ignore_ascii_case("container");
         let is_member = |id: &str| self.members.iter().any(|(own, ..)| *own == id);
-        let neighbours = account
-            .containers
-            .iter()
-            .copied()
-            .filter(|(id, _)| !is_member(id));
+        let neighbours = account.containers.iter().copied().filter(|(id, _)| !is_member(id));
         // Members of a group are always colocated, so they can satisfy each other's affinities.
         let include_members = !rule.is_negated() && self.members.len() > 1;
         let members = self
@@ -267,22 +241,13 @@ impl<'a> PlacementQuery<'a> {
             .requests()
             .filter_map(|request| account.replicas.get(request.service.as_str()));
         let (spread, packed) = match strategy {
-            Strategy::Spread => (
-                (replicas.sum::<usize>(), account.utilization(), account.count),
-                (0, 0),
-            ),
+            Strategy::Spread => ((replicas.sum::<usize>(), account.utilization(), account.count), (0, 0)),
             Strategy::Binpack => ((0, 0, 0), (account.utilization(), account.count)),
         };
         let standby_count = if self.is_standby { account.standby_count } else { 0 };
         let is_remote = self.requests().all(|request| request.asked != account.host.id);
         let host = account.host;
-        (
-            standby_count,
-            spread,
-            Reverse(packed),
-            is_remote,
-            host.name.as_str(),
-        )
+        (standby_count, spread, Reverse(packed), is_remote, host.name.as_str())
     }
 
     pub(crate) fn choose(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
@@ -307,9 +272,7 @@ impl<'a> PlacementQuery<'a> {
             candidates = kept;
         }
         let strategy = ledger.state.strategy;
-        let best = candidates
-            .iter()
-            .min_by_key(|account| self.rank(strategy, account));
+        let best = candidates.iter().min_by_key(|account| self.rank(strategy, account));
         if let Some(best) = best.filter(|_| candidates.len() > 1) {
             reasons.push(format!(
                 "{}: {} of {}",
@@ -335,29 +298,21 @@ impl<'a> HostCheck<'a> {
             .filter(|(_, faults)| faults.index > since)
             .filter_map(|(host, faults)| {
                 let mut images = group.members.iter().map(|member| &member.request.image.id);
-                Some((
-                    host.as_str(),
-                    images.find_map(|image| faults.value.images.get(image))?,
-                ))
+                Some((host.as_str(), images.find_map(|image| faults.value.images.get(image))?))
             });
         let (hosts, errors): (Vec<&str>, Vec<&String>) = failures.unzip();
         Self::NoneOf(
-            format!(
-                "can fetch its image ({})",
-                errors.first().map_or("", |error| error)
-            ),
+            format!("can fetch its image ({})", errors.first().map_or("", |error| error)),
             hosts,
         )
     }
 
     /// Excludes hosts that have an unmanaged local container with the same id as a group member.
     pub(crate) fn has_no_stray(state: &'a State, group: &Group<'_>) -> Self {
-        let hosts = state.faults.iter().filter(|(_, faults)| {
-            group
-                .members
-                .iter()
-                .any(|member| faults.strays.contains(member.id))
-        });
+        let hosts = state
+            .faults
+            .iter()
+            .filter(|(_, faults)| group.members.iter().any(|member| faults.strays.contains(member.id)));
         let hosts = hosts.map(|(host, _)| host.as_str()).collect();
         Self::NoneOf("has no old copy of it".to_owned(), hosts)
     }
@@ -448,10 +403,7 @@ fn container_references<'a>(
 }
 
 fn host_names(accounts: &[&HostUsage<'_>]) -> String {
-    let mut names: Vec<&str> = accounts
-        .iter()
-        .map(|account| account.host.name.as_str())
-        .collect();
+    let mut names: Vec<&str> = accounts.iter().map(|account| account.host.name.as_str()).collect();
     if names.len() <= MAX_LISTED_NAMES {
         names.sort_unstable();
     }

@@ -94,9 +94,7 @@ impl LeaseClock {
         self.observe(state);
         let instance = (id.to_owned(), generation);
         // An instance being handed over keeps its deadline so that it can stop gracefully; the new host waits for it.
-        if self.held.contains(&instance)
-            || self.awaited_index.is_none() && may_run(state, agent, id, generation)
-        {
+        if self.held.contains(&instance) || self.awaited_index.is_none() && may_run(state, agent, id, generation) {
             self.held.insert(instance);
             return self.valid_until;
         }
@@ -140,10 +138,7 @@ mod tests {
         let mut renew = |state: &State, sent, confirmed, index| {
             let write = lease_clock.start_write(state, at(sent));
             lease_clock.confirm(write, LEASE, index, at(confirmed));
-            (
-                write.is_visible,
-                lease_clock.deadline(state, AGENT, "c", 1).as_secs(),
-            )
+            (write.is_visible, lease_clock.deadline(state, AGENT, "c", 1).as_secs())
         };
         assert_eq!(renew(&state, 100, 101, 3), (true, 0), "the state is behind");
         state.apply(&keys::of("leases", "a"), Some("word"), 3);
@@ -157,11 +152,7 @@ mod tests {
             (false, 111),
             "a late response proves nothing"
         );
-        assert_eq!(
-            renew(&state, 113, 113, 9),
-            (true, 0),
-            "it may have moved meanwhile"
-        );
+        assert_eq!(renew(&state, 113, 113, 9), (true, 0), "it may have moved meanwhile");
         placement(&mut state, "b", 9);
         assert_eq!(renew(&state, 116, 116, 10), (false, 0), "it has moved");
         placement(&mut state, "a", 11);

@@ -48,10 +48,7 @@ pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, im
 /// The hosts that a container is accounted to: its assigned host, and the host of an instance that may still
 /// be running.
 pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
-    let instance = container
-        .report
-        .as_ref()
-        .map(|report| report.placement.host.as_str());
+    let instance = container.report.as_ref().map(|report| report.placement.host.as_str());
     let placement = container.host();
     placement
         .into_iter()
@@ -63,9 +60,8 @@ impl<'a> HostUsage<'a> {
         let status = state.status.get(&host.id).map(|status| &status.host);
         let local = status.map(|status| &status.inventory.reserved);
         let containers = state.listed_on(&host.id);
-        let running = containers.filter(|container| {
-            container.state == "running" && !state.containers.contains_key(&container.id)
-        });
+        let running = containers
+            .filter(|container| container.state == "running" && !state.containers.contains_key(&container.id));
         let ports = local.into_iter().flat_map(|local| &local.ports);
         Self {
             host,
@@ -99,9 +95,7 @@ impl<'a> HostUsage<'a> {
     }
 
     pub(crate) fn availability(&self) -> Availability {
-        self.settings
-            .map(|settings| settings.availability)
-            .unwrap_or_default()
+        self.settings.map(|settings| settings.availability).unwrap_or_default()
     }
 
     pub(crate) fn total_nano_cpus(&self) -> u64 {
@@ -141,11 +135,7 @@ impl<'a> ResourceLedger<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
         let mut ledger = Self {
             state,
-            accounts: state
-                .hosts
-                .values()
-                .map(|host| HostUsage::new(state, host))
-                .collect(),
+            accounts: state.hosts.values().map(|host| HostUsage::new(state, host)).collect(),
             slots: BTreeMap::new(),
         };
         for (id, container) in &state.containers {
@@ -159,16 +149,8 @@ impl<'a> ResourceLedger<'a> {
             {
                 account.standby_count += 1;
             }
-            if let Some(request) = container
-                .request
-                .as_ref()
-                .filter(|request| !request.slot.is_empty())
-            {
-                ledger
-                    .slots
-                    .entry(&request.value.slot)
-                    .or_default()
-                    .push(container);
+            if let Some(request) = container.request.as_ref().filter(|request| !request.slot.is_empty()) {
+                ledger.slots.entry(&request.value.slot).or_default().push(container);
             }
         }
         ledger

@@ -35,9 +35,9 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image,
-    LocalResource, MoveOrder, Pin, Placement, Plan, Rejection, Report, Request, Requirements,
-    ReschedulePolicy, RunState, SchedulerRole, Settings, StoredStatus, Upload,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image, LocalResource,
+    MoveOrder, Pin, Placement, Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState,
+    SchedulerRole, Settings, StoredStatus, Upload,
 };
 pub use explain::{explain, explain_rejection};
 pub use group::{dependencies_on, pinned_containers_on};

@@ -36,10 +36,7 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
     }
     let mut moves = Vec::new();
     // Take the newest group of the most loaded host, until all groups have been considered.
-    while let Some((&from, remaining)) = movable
-        .iter_mut()
-        .min_by_key(|(host, _)| Reverse(counts.get(*host)))
-    {
+    while let Some((&from, remaining)) = movable.iter_mut().min_by_key(|(host, _)| Reverse(counts.get(*host))) {
         let Some(group) = remaining.pop() else {
             movable.remove(from);
             continue;
@@ -77,16 +74,9 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
 }
 
 /// Selects a rebalance target. The move is optional, so last-resort hosts, such as unreachable ones, are excluded.
-fn select_target<'a>(
-    ledger: &ResourceLedger<'a>,
-    group: &Group<'a>,
-    less_loaded: Vec<&'a str>,
-) -> Option<&'a str> {
+fn select_target<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, less_loaded: Vec<&'a str>) -> Option<&'a str> {
     let state = ledger.state;
-    let mut demand = PlacementQuery::new(
-        ledger,
-        group.members.iter().map(|member| (member.id, member.container)),
-    );
+    let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
     demand.filters = demand.reachability_preferences(state).into();
     demand.filters.extend([
         HostCheck::OneOf(String::new(), less_loaded),

@@ -16,9 +16,7 @@ use std::sync::Arc;
 
 use berth_wire::transaction::Transaction;
 
-use crate::documents::{
-    ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState, Upload,
-};
+use crate::documents::{ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState, Upload};
 use crate::keys;
 use crate::ledger::reserved_resources;
 use crate::state::{Container, ContainerState, State};
@@ -143,8 +141,7 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
     state
         .eviction(&instance.host, id)
         .is_some_and(|eviction| eviction.generation >= instance.generation)
-        || placement
-            .is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
+        || placement.is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
 /// Whether an instance may start after a reboot: the cached state must include this process's lease and place
@@ -163,11 +160,7 @@ impl Agent<'_> {
     /// Whether the cached state includes this process's lease, and therefore every write before the lease was acquired.
     #[must_use]
     pub fn is_current(&self, state: &State) -> bool {
-        state
-            .leases
-            .get(self.host)
-            .is_some_and(|lease| lease == self.lease)
-            && state.hosts.contains_key(self.host)
+        state.leases.get(self.host).is_some_and(|lease| lease == self.lease) && state.hosts.contains_key(self.host)
     }
 
     /// The next step for each container that needs one. The caller runs at most one step per container at a time.
@@ -181,10 +174,7 @@ impl Agent<'_> {
         let relevant = state.containers.iter().filter(|(_, container)| {
             container.host() == Some(self.host)
                 || container.instance_host() == Some(self.host)
-                || container
-                    .plan
-                    .as_ref()
-                    .is_some_and(|plan| plan.standby == self.host)
+                || container.plan.as_ref().is_some_and(|plan| plan.standby == self.host)
         });
         let ids: BTreeSet<&String> = evicted
             .chain(relevant.map(|(id, _)| id))
@@ -194,13 +184,9 @@ impl Agent<'_> {
             .into_iter()
             .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
             .collect();
-        let is_correction = |(_, step): &(String, ReconcileStep)| {
-            matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_))
-        };
-        if state.restored.contains_key(self.host)
-            && self.is_current(state)
-            && !steps.iter().any(is_correction)
-        {
+        let is_correction =
+            |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
+        if state.restored.contains_key(self.host) && self.is_current(state) && !steps.iter().any(is_correction) {
             // The store's records of this host's containers are now accurate. This step has no container id.
             let confirm = self.writes().delete(keys::of("restored", self.host)).build();
             steps.push((String::new(), ReconcileStep::Confirm(confirm)));
@@ -218,8 +204,8 @@ impl Agent<'_> {
         let instance = local.instances.get(id);
         if let Some(eviction) = state.eviction(self.host, id) {
             let observed = instance.and_then(|instance| instance.observed.as_ref());
-            let is_spared = eviction.is_unmade
-                && observed.is_some_and(|observed| observed.run_state != RunState::Created);
+            let is_spared =
+                eviction.is_unmade && observed.is_some_and(|observed| observed.run_state != RunState::Created);
             if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
                 return Some(ReconcileStep::Remove);
             }
@@ -266,46 +252,32 @@ impl Agent<'_> {
             | ContainerState::Resuming
             | ContainerState::Settled => {}
         }
-        let is_standby = container
-            .plan
-            .as_ref()
-            .is_some_and(|plan| plan.standby == self.host);
+        let is_standby = container.plan.as_ref().is_some_and(|plan| plan.standby == self.host);
         let image = &container.request.as_ref()?.image;
         (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
     }
 
     fn is_reported(&self, container: &Container, instance: &Instance) -> bool {
         let placement = container.report.as_ref().map(|report| &report.placement);
-        placement.is_some_and(|placement| {
-            placement.host == self.host && placement.generation == instance.generation
-        })
+        placement.is_some_and(|placement| placement.host == self.host && placement.generation == instance.generation)
     }
 
     /// Handles an instance with neither a report nor an eviction: a client removed it, or the store was
     /// restored from a backup.
-    fn unknown_instance(
-        &self,
-        state: &State,
-        id: &str,
-        container: &Container,
-        instance: &Instance,
-    ) -> ReconcileStep {
+    fn unknown_instance(&self, state: &State, id: &str, container: &Container, instance: &Instance) -> ReconcileStep {
         let Some(observed) = &instance.observed else {
             return ReconcileStep::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
         // A later generation wins if it can replace this one. An instance created from a restored request has
         // no client to start it.
-        let is_later =
-            other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
+        let is_later = other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
         // A move that never took effect was aborted, if the old host has confirmed since the restore that its instance runs.
         let is_aborted = instance.staged.is_some()
             && state.restored.contains_key(self.host)
             && !state.is_unconfirmed(container)
-            && container
-                .instance_host()
-                .is_some_and(|holder| state.is_ready(holder))
+            && container.instance_host().is_some_and(|holder| state.is_ready(holder))
             && container.run_state() == RunState::Running;
         if (is_later && is_in_use || is_aborted) && container.is_settled() {
             return ReconcileStep::Remove;
@@ -367,13 +339,7 @@ impl Agent<'_> {
 
     /// Deletes the keys of a container that no longer exists here: a client removed it, or it moved away
     /// after a backup.
-    fn delete_records(
-        &self,
-        state: &State,
-        local: &LocalState,
-        id: &str,
-        container: &Container,
-    ) -> ReconcileStep {
+    fn delete_records(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> ReconcileStep {
         let mut writes = self.writes();
         writes.if_unchanged(id, container).evict_staged(id, container);
         // Until this host confirms its containers after a restore, the client may only have removed an
@@ -407,13 +373,10 @@ impl Agent<'_> {
         if instance.map_or(container.is_settled(), |instance| instance.observed.is_none()) {
             return Some(self.delete_records(state, local, id, container));
         }
-        let is_unstarted = instance.is_none_or(|instance| {
-            instance.run_state() == Some(RunState::Created) || local.needs_start(id, container)
-        });
+        let is_unstarted = instance
+            .is_none_or(|instance| instance.run_state() == Some(RunState::Created) || local.needs_start(id, container));
         if let Some(failure) = local.failure(id, container).filter(|_| is_unstarted) {
-            return self
-                .report_failure(id, container, failure)
-                .map(ReconcileStep::Write);
+            return self.report_failure(id, container, failure).map(ReconcileStep::Write);
         }
         let has_moved = container.observed().is_some();
         match (
@@ -433,8 +396,7 @@ impl Agent<'_> {
             // gets the engine's error.
             (_, None) => {
                 let is_next = !has_moved || self.may_create(state, local, container);
-                (is_next && !self.conflicts_with_evicted(state, local, container))
-                    .then_some(ReconcileStep::Create)
+                (is_next && !self.conflicts_with_evicted(state, local, container)).then_some(ReconcileStep::Create)
             }
         }
     }
@@ -459,12 +421,9 @@ impl Agent<'_> {
             observed.run_state = RunState::Ended;
         }
         let is_stale_failure = container.failed().is_some() && !is_unstarted;
-        if container.state() == ContainerState::Settled
-            && container.observed() == Some(&observed)
-            && !is_stale_failure
+        if container.state() == ContainerState::Settled && container.observed() == Some(&observed) && !is_stale_failure
         {
-            return (needs_start && self.may_start(state, local, id, container))
-                .then_some(ReconcileStep::Start);
+            return (needs_start && self.may_start(state, local, id, container)).then_some(ReconcileStep::Start);
         }
         if report_order::must_wait(state, local, (id, container), &observed) {
             return None;

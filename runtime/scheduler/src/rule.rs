@@ -51,9 +51,7 @@ impl Rule {
             None => (key, false, value.strip_prefix('=').unwrap_or(value)),
         };
         let (key, value) = (key.trim(), value.trim());
-        let (is_soft, value) = value
-            .strip_prefix('~')
-            .map_or((false, value), |rest| (true, rest));
+        let (is_soft, value) = value.strip_prefix('~').map_or((false, value), |rest| (true, rest));
         let is_key_char = |character: char| character.is_alphanumeric() || "-_./".contains(character);
         if key.is_empty() || value.is_empty() || value.starts_with('=') || !key.chars().all(is_key_char) {
             return Err(syntax_error());

@@ -113,10 +113,7 @@ impl Scheduler {
             .as_ref()
             .is_some_and(|role| state.leases.get(&role.host) == Some(&role.lease));
         if is_held {
-            let unscheduled = state
-                .containers
-                .values()
-                .filter(|container| container.plan.is_none());
+            let unscheduled = state.containers.values().filter(|container| container.plan.is_none());
             let local_requests = unscheduled.filter_map(|container| {
                 container
                     .request
@@ -132,10 +129,7 @@ impl Scheduler {
         let own_rank = state.hosts.get(&self.role.host).map(|host| rank(host));
         let hosts = state.hosts.iter();
         let before = hosts.filter(|(id, host)| Some(rank(host)) < own_rank && state.is_ready(id));
-        let steps = (1..=MAX_STAGGER_STEPS)
-            .zip(before)
-            .last()
-            .map_or(0, |(steps, _)| steps);
+        let steps = (1..=MAX_STAGGER_STEPS).zip(before).last().map_or(0, |(steps, _)| steps);
         self.timers
             .has_elapsed(Timer::NoScheduler(term), steps * ELECTION_STAGGER_MS)
     }

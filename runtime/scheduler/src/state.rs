@@ -13,9 +13,9 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, MoveOrder,
-    Placement, Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState, SchedulerRole,
-    Settings, StoredStatus, Upload,
+    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, MoveOrder, Placement,
+    Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState, SchedulerRole, Settings, StoredStatus,
+    Upload,
 };
 
 /// A document with the store index at which it was written.
@@ -95,9 +95,7 @@ impl Container {
                 (true, Some(_)) => ContainerState::Resuming,
                 (true, None) => ContainerState::Settled,
             },
-            Some(_) if self.plan.as_ref().is_some_and(|plan| !plan.handover.is_empty()) => {
-                ContainerState::HandingOver
-            }
+            Some(_) if self.plan.as_ref().is_some_and(|plan| !plan.handover.is_empty()) => ContainerState::HandingOver,
             Some(_) | None => ContainerState::Assigned,
         }
     }
@@ -135,8 +133,7 @@ impl Container {
     pub fn restarts_elsewhere(&self) -> bool {
         let reschedule = self.request.as_ref().map(|request| request.reschedule);
         self.observed().is_some_and(|observed| {
-            let is_movable =
-                observed.requirements.bound.is_none() && reschedule != Some(ReschedulePolicy::Never);
+            let is_movable = observed.requirements.bound.is_none() && reschedule != Some(ReschedulePolicy::Never);
             is_movable && (observed.restarts || reschedule == Some(ReschedulePolicy::Always))
         })
     }
@@ -183,9 +180,7 @@ impl Container {
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         let requested = self.request.as_ref().map(|request| &request.requirements);
-        self.observed()
-            .map(|observed| &observed.requirements)
-            .or(requested)
+        self.observed().map(|observed| &observed.requirements).or(requested)
     }
 
     /// The id of the assigned host.
@@ -197,8 +192,7 @@ impl Container {
     /// The last observed run state.
     #[must_use]
     pub fn run_state(&self) -> RunState {
-        self.observed()
-            .map_or(RunState::Created, |observed| observed.run_state)
+        self.observed().map_or(RunState::Created, |observed| observed.run_state)
     }
 
     /// Whether the assigned host has claimed the container.
@@ -219,10 +213,7 @@ impl Container {
     /// The placement of the container's instance, if it was created and has not been evicted.
     pub(crate) fn intact_instance(&self) -> Option<&Placement> {
         let is_evicted = !self.is_claimed() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
-        let report = self
-            .report
-            .as_ref()
-            .filter(|report| report.is_created && !is_evicted)?;
+        let report = self.report.as_ref().filter(|report| report.is_created && !is_evicted)?;
         Some(&report.placement)
     }
 
@@ -312,10 +303,7 @@ impl State {
     /// Applies a store change. A `None` value deletes the key, or the directory and its contents.
     pub fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.index = self.index.max(index);
-        let Some(name) = key
-            .strip_prefix(DIRECTORY)
-            .and_then(|rest| rest.strip_prefix('/'))
-        else {
+        let Some(name) = key.strip_prefix(DIRECTORY).and_then(|rest| rest.strip_prefix('/')) else {
             return;
         };
         let (kind, rest) = name.split_once('/').unwrap_or((name, ""));
@@ -326,9 +314,7 @@ impl State {
                 let is_same = status
                     .as_ref()
                     .zip(self.status.get(rest))
-                    .is_some_and(|(new, old)| {
-                        new.inventory == old.inventory && new.containers == old.containers
-                    });
+                    .is_some_and(|(new, old)| new.inventory == old.inventory && new.containers == old.containers);
                 put(&mut self.status, id, status);
                 if is_same {
                     return;
@@ -342,19 +328,11 @@ impl State {
             "leases" => put(&mut self.leases, id, value.map(str::to_owned)),
             "registrations" => {
                 let value = value.map(|value| Arc::new(value.to_owned()));
-                put(
-                    &mut self.registrations,
-                    id,
-                    value.map(|value| Stored { index, value }),
-                );
+                put(&mut self.registrations, id, value.map(|value| Stored { index, value }));
             }
             "faults" => put(&mut self.faults, id, parse_document(value, index)),
             "settings" => put(&mut self.settings, id, parse_document(value, index)),
-            "strategy" => {
-                self.strategy = parse_document(value, index)
-                    .map(|stored| *stored)
-                    .unwrap_or_default()
-            }
+            "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
             "scheduler" => self.scheduler = parse_document(value, index),
             "containers" => self.apply_to_container(rest, value, index),
             "evictions" => {
@@ -413,9 +391,7 @@ impl State {
     /// The lost host of a container, if it has not corrected its records since a restore.
     pub(crate) fn awaited_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
         let mut hosts = container.host().into_iter().chain(container.instance_host());
-        hosts.find(|host| {
-            self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host)
-        })
+        hosts.find(|host| self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host))
     }
 
     /// Why a container is pending. After a restore, the scheduler may be unable to write the reason into its plan.
@@ -466,10 +442,7 @@ impl State {
     /// Like `listed_on`, but for a lost host also excludes containers that have failed over.
     pub fn remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
         self.listed_on(host).filter(move |container| {
-            let active = self
-                .containers
-                .get(&container.id)
-                .and_then(Container::active_host);
+            let active = self.containers.get(&container.id).and_then(Container::active_host);
             !self.is_lost(host) || active.is_none_or(|active| active == host)
         })
     }

@@ -123,11 +123,7 @@ impl TransactionBuilder {
     }
 
     fn evict_staged_as(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
-        match container
-            .placement
-            .as_ref()
-            .filter(|_| container.is_handing_over())
-        {
+        match container.placement.as_ref().filter(|_| container.is_handing_over()) {
             Some(placement) => self.evict_as(id, placement, eviction),
             None => self,
         }
@@ -169,12 +165,7 @@ impl TransactionBuilder {
 
     /// Evicts a removed container on every host still marked as restored, since it may have moved to any of
     /// them after the backup.
-    pub(crate) fn evict_on_restored_hosts(
-        &mut self,
-        state: &State,
-        id: &str,
-        with_volumes: bool,
-    ) -> &mut Self {
+    pub(crate) fn evict_on_restored_hosts(&mut self, state: &State, id: &str, with_volumes: bool) -> &mut Self {
         let eviction = Eviction {
             generation: u64::MAX,
             with_volumes,
@@ -198,14 +189,7 @@ impl TransactionBuilder {
         };
         if let Some(report) = &container.report {
             let is_unmade = report.observed.is_none();
-            self.evict_as(
-                id,
-                &report.placement,
-                Eviction {
-                    is_unmade,
-                    ..eviction
-                },
-            );
+            self.evict_as(id, &report.placement, Eviction { is_unmade, ..eviction });
         }
         self.evict_staged_as(id, container, eviction)
     }
@@ -220,9 +204,7 @@ impl TransactionBuilder {
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
     let mut writes = TransactionBuilder::default();
-    writes
-        .if_missing(key.clone())
-        .if_missing(keys::of("refusals", id));
+    writes.if_missing(key.clone()).if_missing(keys::of("refusals", id));
     writes.set(key, request).build()
 }
 

@@ -28,8 +28,7 @@ pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) ->
         }
     }
     let is_current = |version: &Version| keys == 0 || !replaced.contains(&version.kv.key);
-    let counted =
-        versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
+    let counted = versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
     counted
         .map(Version::into_record)
         .fold(crc32c::crc32c(KEY.as_bytes()), append)
@@ -41,8 +40,6 @@ pub fn hash(tables: &Tables, history: &impl History) -> u32 {
     let keys = history.versions().map(Version::into_record);
     let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), append);
     tables.buckets().into_iter().fold(hash, |hash, (name, records)| {
-        records
-            .into_iter()
-            .fold(crc32c_append(hash, name.as_bytes()), append)
+        records.into_iter().fold(crc32c_append(hash, name.as_bytes()), append)
     })
 }

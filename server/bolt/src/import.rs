@@ -10,8 +10,8 @@ use crate::error::ReadError;
 use crate::export::HashingWriter;
 use crate::file::{Bucket, Reader};
 use crate::records::{
-    AUTH, AUTH_ENABLED, AUTH_REVISION, FINISHED_COMPACT_REV, KEY, LEASE, META, ROLES, SCHEDULED_COMPACT_REV,
-    Tables, USERS, Version, read_revision,
+    AUTH, AUTH_ENABLED, AUTH_REVISION, FINISHED_COMPACT_REV, KEY, LEASE, META, ROLES, SCHEDULED_COMPACT_REV, Tables,
+    USERS, Version, read_revision,
 };
 
 /// A database's size is a multiple of this, so the remainder shows whether a checksum follows.
@@ -60,10 +60,7 @@ impl<R: Read + Seek> Import<R> {
             return Err(ReadError::NoChecksum);
         }
         let buckets = reader.buckets()?;
-        if [KEY, META]
-            .iter()
-            .any(|name| !buckets.contains_key(name.as_bytes()))
-        {
+        if [KEY, META].iter().any(|name| !buckets.contains_key(name.as_bytes())) {
             return Err(ReadError::NotEtcdSnapshot);
         }
         // A bucket with a corrupt name would be read as empty, which could silently disable authentication.

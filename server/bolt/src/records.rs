@@ -165,8 +165,7 @@ impl Tables {
     /// All buckets except `key`, each with its records sorted.
     pub(crate) fn buckets(&self) -> Vec<(&'static str, Vec<Record>)> {
         let compacted = self.compacted.iter().flat_map(|compacted| {
-            [FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV]
-                .map(|name| (name.to_vec(), revision_key(*compacted, 0)))
+            [FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV].map(|name| (name.to_vec(), revision_key(*compacted, 0)))
         });
         let auth = vec![
             (AUTH_ENABLED.to_vec(), vec![u8::from(self.is_auth_enabled)]),
@@ -180,14 +179,8 @@ impl Tables {
                 sorted_records(&self.leases, |lease| lease.id.to_be_bytes().into()),
             ),
             (AUTH, auth),
-            (
-                USERS,
-                sorted_records(&self.users, |user| user.name.clone().into()),
-            ),
-            (
-                ROLES,
-                sorted_records(&self.roles, |role| role.name.clone().into()),
-            ),
+            (USERS, sorted_records(&self.users, |user| user.name.clone().into())),
+            (ROLES, sorted_records(&self.roles, |role| role.name.clone().into())),
         ];
         buckets.extend(EMPTY_BUCKETS.map(|name| (name, Vec::new())));
         buckets

@@ -126,10 +126,7 @@ fn errors_describe_the_corruption() {
             error_of(&file[..page(5)], false),
             "the file is truncated: it has 20480 of",
         ),
-        (
-            error_of(without_checksum, false),
-            "the file has no checksum at its end",
-        ),
+        (error_of(without_checksum, false), "the file has no checksum at its end"),
         (
             error_with_byte(&file, page(4) + 100, 0),
             "the checksum at its end does not match",

@@ -208,9 +208,7 @@ impl<S: Service> Calls<S> {
         output: &mut Output,
     ) -> Result<(), Violation> {
         if !self.recv_window.has_capacity(length) {
-            return Err(
-                Reason::FlowControl.violation("the client has sent more than the connection's window")
-            );
+            return Err(Reason::FlowControl.violation("the client has sent more than the connection's window"));
         }
         self.recv_window.consumed += length;
         match self.streams.get_mut(&id) {

@@ -132,9 +132,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
             }
             this.session.calls.run(&mut this.session.output);
             if this.poll_write(context)?.is_ready() && this.session.is_finished() {
-                return Pin::new(&mut this.socket)
-                    .poll_shutdown(context)
-                    .map_err(Error::from);
+                return Pin::new(&mut this.socket).poll_shutdown(context).map_err(Error::from);
             }
             let Session { calls, output, .. } = &mut *this.session;
             let has_work = !is_drained && !output.is_full() || calls.can_run(output);

@@ -119,8 +119,7 @@ impl<'a> Frame<'a> {
         let (settings, []) = self.payload.as_chunks::<6>() else {
             return Err(WRONG_LENGTH);
         };
-        let read =
-            |&[high, low, value @ ..]: &[u8; 6]| (u16::from_be_bytes([high, low]), u32::from_be_bytes(value));
+        let read = |&[high, low, value @ ..]: &[u8; 6]| (u16::from_be_bytes([high, low]), u32::from_be_bytes(value));
         Ok(settings.iter().map(read))
     }
 

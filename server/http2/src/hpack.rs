@@ -162,10 +162,7 @@ mod tests {
         for length in [0, 126, 127, 128, 254, 255, 16_510, 16_511] {
             let (value, mut block) = ("v".repeat(length), Vec::new());
             encode(Literal::Indexed, b"n", value.as_bytes(), &mut block);
-            assert_eq!(
-                decode(&mut Decoder::default(), &block),
-                Some(format!("n={value}"))
-            );
+            assert_eq!(decode(&mut Decoder::default(), &block), Some(format!("n={value}")));
         }
     }
 }

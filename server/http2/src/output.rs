@@ -121,15 +121,13 @@ impl Output {
 
     /// Sends the trailers that follow the messages.
     pub(crate) fn trailers(&mut self, stream: u32, end: Result<(), Status>) {
-        self.send_header_block(stream, flag::END_STREAM, |output| {
-            match (end, output.peer_table) {
-                (Ok(()), PeerTableState::Both) => output.block.push(NEWEST_ENTRY),
-                (Ok(()), PeerTableState::ContentType) => {
-                    hpack::encode(Literal::Indexed, b"grpc-status", b"0", &mut output.block);
-                    output.peer_table = PeerTableState::Both;
-                }
-                (end, _) => output.add_status(end),
+        self.send_header_block(stream, flag::END_STREAM, |output| match (end, output.peer_table) {
+            (Ok(()), PeerTableState::Both) => output.block.push(NEWEST_ENTRY),
+            (Ok(()), PeerTableState::ContentType) => {
+                hpack::encode(Literal::Indexed, b"grpc-status", b"0", &mut output.block);
+                output.peer_table = PeerTableState::Both;
             }
+            (end, _) => output.add_status(end),
         });
     }
 
@@ -159,12 +157,7 @@ impl Output {
         let mut fields = HeaderMap::new();
         berth_grpc::write_status(result, &mut fields);
         for (name, value) in &fields {
-            hpack::encode(
-                Literal::NotIndexed,
-                name.as_ref(),
-                value.as_bytes(),
-                &mut self.block,
-            );
+            hpack::encode(Literal::NotIndexed, name.as_ref(), value.as_bytes(), &mut self.block);
         }
     }
 

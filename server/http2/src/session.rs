@@ -3,8 +3,8 @@
 use crate::Service;
 use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CONCURRENT_CALLS};
 use crate::frame::{
-    DEFAULT_WINDOW, FRAME_HEADER_BYTES, Frame, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag,
-    kind, read_u31, setting,
+    DEFAULT_WINDOW, FRAME_HEADER_BYTES, Frame, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag, kind,
+    read_u31, setting,
 };
 use crate::headers::{HeaderError, MAX_HEADER_LIST_BYTES, RequestHeaders};
 use crate::hpack::{Decoder, TABLE_BYTES};
@@ -214,9 +214,7 @@ impl<S: Service> Session<S> {
         self.last_stream = stream;
         let timeout = headers.timeout;
         match headers.into_call() {
-            _ if matches!(self.phase, Phase::Closing(_))
-                || self.calls.count() >= MAX_CONCURRENT_CALLS.into() =>
-            {
+            _ if matches!(self.phase, Phase::Closing(_)) || self.calls.count() >= MAX_CONCURRENT_CALLS.into() => {
                 output.reset(stream, Reason::RefusedStream);
             }
             Ok((path, metadata)) => self.calls.open(stream, &path, metadata, timeout, is_last),
@@ -240,9 +238,7 @@ impl<S: Service> Session<S> {
         }
         for (name, value) in frame.settings()? {
             match name {
-                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => {
-                    self.output.disable_dynamic_table()
-                }
+                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => self.output.disable_dynamic_table(),
                 setting::INITIAL_WINDOW_SIZE if value > MAX_31_BITS => {
                     return Err(Reason::FlowControl.violation("the initial window exceeds 2 GiB"));
                 }

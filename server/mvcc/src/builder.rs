@@ -35,8 +35,7 @@ impl Builder {
     /// Starts a keyspace at `revision`, compacted at `compacted` (0 if never), in which `grants` leases have
     /// been granted so far.
     pub fn new(revision: i64, compacted: i64, grants: u64) -> Result<Builder, InvalidKeyspace> {
-        let is_valid =
-            (FIRST_REVISION..=MAX_REVISION).contains(&revision) && (0..=revision).contains(&compacted);
+        let is_valid = (FIRST_REVISION..=MAX_REVISION).contains(&revision) && (0..=revision).contains(&compacted);
         if !is_valid || grants > MAX_REVISION.cast_unsigned() {
             return Err(InvalidKeyspace::Revisions);
         }

@@ -25,9 +25,7 @@ pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
 fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     let max_len = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let remaining = max_ops.checked_sub(max_len).ok_or(Error::TooManyOps)?;
-    txn.compare
-        .iter()
-        .try_for_each(|compare| check_key(&compare.key))?;
+    txn.compare.iter().try_for_each(|compare| check_key(&compare.key))?;
     let mut operations = txn.success.iter().chain(&txn.failure);
     operations.try_for_each(|op| match op.operation().ok_or(Error::KeyNotFound)? {
         Operation::Range(range) => check_range(range),
@@ -38,11 +36,7 @@ fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
 }
 
 fn check_key(key: &[u8]) -> Result<(), Error> {
-    if key.is_empty() {
-        Err(Error::EmptyKey)
-    } else {
-        Ok(())
-    }
+    if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
 fn check_put(put: &PutRequest) -> Result<(), Error> {

@@ -41,8 +41,7 @@ impl Keyspace {
     /// puts would exceed the quota.
     pub fn check_cost(&self, txn: &TxnRequest, max_steps: u64, quota: u64) -> Result<(), Error> {
         let mut cost = Cost::default();
-        self.add_cost(txn, max_steps, &mut cost)
-            .ok_or(Error::TooMuchWork)?;
+        self.add_cost(txn, max_steps, &mut cost).ok_or(Error::TooMuchWork)?;
         if cost.kept_bytes > quota.saturating_sub(self.bytes()) {
             return Err(Error::NoSpace);
         }
@@ -56,12 +55,7 @@ impl Keyspace {
                 cost.add(compared.min(version.value().len()), max_steps)?;
             }
         }
-        for operation in txn
-            .success
-            .iter()
-            .chain(&txn.failure)
-            .filter_map(RequestOp::operation)
-        {
+        for operation in txn.success.iter().chain(&txn.failure).filter_map(RequestOp::operation) {
             match operation {
                 Operation::Put(put) if put.ignore_value => {
                     let bytes = self.get(&put.key).map_or(0, |version| version.value().len());

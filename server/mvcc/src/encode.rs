@@ -50,15 +50,10 @@ impl EventEncoder {
 impl Change {
     /// Appends [`Change::event`] to the `events` of an encoded `WatchResponse`.
     fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
-        let kind = if self.version.is_tombstone() {
-            &DELETE[..]
-        } else {
-            &[]
-        };
+        let kind = if self.version.is_tombstone() { &DELETE[..] } else { &[] };
         let previous = self.previous.as_ref().filter(|_| with_previous);
         let versions = [(2, Some(&self.version)), (3, previous)];
-        let versions =
-            versions.map(|(field, version)| version.map(|version| (field, version, version.message_len())));
+        let versions = versions.map(|(field, version)| version.map(|version| (field, version, version.message_len())));
         let bytes = kind.len()
             + versions
                 .iter()
@@ -89,13 +84,7 @@ impl Version {
     /// The encoded length of the message. Zero and empty fields are omitted.
     pub fn message_len(&self) -> usize {
         let texts = [self.key().len(), self.value().len()].into_iter();
-        let numbers = [
-            self.create_revision(),
-            self.mod_revision(),
-            self.number(),
-            self.lease(),
-        ]
-        .into_iter();
+        let numbers = [self.create_revision(), self.mod_revision(), self.number(), self.lease()].into_iter();
         let numbers = numbers
             .filter(|number| *number != 0)
             .map(|number| 1 + varint_len(number.cast_unsigned()));
@@ -161,19 +150,10 @@ mod tests {
             };
             Version::new(fields, &vec![7; length])
         };
-        let puts = [
-            (0, 0),
-            (100, -1),
-            (127, i64::MAX),
-            (128, 16_383),
-            (20_000, 16_384),
-        ];
+        let puts = [(0, 0), (100, -1), (127, i64::MAX), (128, 16_383), (20_000, 16_384)];
         let mut versions = puts.map(|(length, lease)| put(length, lease)).to_vec();
         versions.push(Version::tombstone(b"key"[..].into(), 9, 0));
-        for (version, with_previous) in versions
-            .iter()
-            .flat_map(|version| [(version, false), (version, true)])
-        {
+        for (version, with_previous) in versions.iter().flat_map(|version| [(version, false), (version, true)]) {
             let change = Change {
                 version: version.clone(),
                 previous: Some(put(5, 1)),

@@ -32,11 +32,7 @@ impl Change {
         Event {
             kind: kind as i32,
             kv: Some(self.version.message()),
-            prev_kv: self
-                .previous
-                .as_ref()
-                .filter(|_| with_previous)
-                .map(Version::message),
+            prev_kv: self.previous.as_ref().filter(|_| with_previous).map(Version::message),
         }
     }
 
@@ -110,9 +106,7 @@ impl History {
 
     /// The revision of the change at a position.
     pub(crate) fn revision_at(&self, position: usize) -> Option<i64> {
-        self.slots
-            .get(position)
-            .map(|slot| slot.change.version.mod_revision())
+        self.slots.get(position).map(|slot| slot.change.version.mod_revision())
     }
 
     /// The changes at or after a revision.
@@ -127,11 +121,7 @@ impl History {
 
     /// The nearest checkpoint or live state at or after a revision, and the positions of the changes to undo
     /// from there.
-    fn rewind_start<'a>(
-        &'a self,
-        revision: i64,
-        live: &'a LiveKeys,
-    ) -> (&'a LiveKeys, std::ops::Range<usize>) {
+    fn rewind_start<'a>(&'a self, revision: i64, live: &'a LiveKeys) -> (&'a LiveKeys, std::ops::Range<usize>) {
         let first = self.position(revision.saturating_add(1));
         match self
             .checkpoints

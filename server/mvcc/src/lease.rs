@@ -95,10 +95,7 @@ impl Keyspace {
     /// The leases with an id greater than `id`, in id order.
     pub fn leases_after(&self, id: Option<i64>) -> impl Iterator<Item = (i64, &Lease)> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let leases = self
-            .leases
-            .by_id
-            .range((id.map_or(Unbounded, Excluded), Unbounded));
+        let leases = self.leases.by_id.range((id.map_or(Unbounded, Excluded), Unbounded));
         leases.map(|(id, lease)| (*id, lease))
     }
 
@@ -125,11 +122,7 @@ impl Keyspace {
         self.leases.digest_sum = self.leases.digest_sum.wrapping_sub(lease.digest(id));
         self.write_txn(|keyspace, step| {
             for key in &lease.keys {
-                keyspace.record(Version::tombstone(
-                    key.clone(),
-                    step.revision,
-                    step.next_sub_revision(),
-                ));
+                keyspace.record(Version::tombstone(key.clone(), step.revision, step.next_sub_revision()));
             }
         });
         Ok(())

@@ -78,11 +78,7 @@ impl RangeResult {
     pub(crate) fn bytes(mut self) -> u64 {
         let keys_only = self.keys_only;
         let left_out = |version: &Version| {
-            if keys_only {
-                version.value().len() as u64
-            } else {
-                0
-            }
+            if keys_only { version.value().len() as u64 } else { 0 }
         };
         std::iter::from_fn(|| self.next_version())
             .map(|version| version.bytes() - left_out(&version))
@@ -175,10 +171,7 @@ impl Keyspace {
                 });
             }
         } else {
-            let mut versions: Vec<&Version> = span
-                .within(&live)
-                .filter(|each| passes_filters(range, each))
-                .collect();
+            let mut versions: Vec<&Version> = span.within(&live).filter(|each| passes_filters(range, each)).collect();
             if sorts_values(range) {
                 let bytes: u64 = versions.iter().map(|version| version.bytes()).sum();
                 result.steps += bytes / crate::cost::BYTES_PER_STEP * u64::from((count + 1).ilog2());
@@ -199,9 +192,7 @@ fn is_plain_scan(range: &RangeRequest) -> bool {
         range.min_create_revision,
         range.max_create_revision,
     ];
-    filters == [0; 4]
-        && range.sort_target == SortTarget::Key as i32
-        && range.sort_order != SortOrder::Descend as i32
+    filters == [0; 4] && range.sort_target == SortTarget::Key as i32 && range.sort_order != SortOrder::Descend as i32
 }
 
 fn sorts_values(range: &RangeRequest) -> bool {
@@ -210,15 +201,12 @@ fn sorts_values(range: &RangeRequest) -> bool {
 
 fn passes_filters(range: &RangeRequest, version: &Version) -> bool {
     let between = |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
-    between(
-        version.mod_revision(),
-        range.min_mod_revision,
-        range.max_mod_revision,
-    ) && between(
-        version.create_revision(),
-        range.min_create_revision,
-        range.max_create_revision,
-    )
+    between(version.mod_revision(), range.min_mod_revision, range.max_mod_revision)
+        && between(
+            version.create_revision(),
+            range.min_create_revision,
+            range.max_create_revision,
+        )
 }
 
 fn compare_versions(range: &RangeRequest, a: &Version, b: &Version) -> Ordering {

@@ -50,8 +50,8 @@ impl<'a> Span<'a> {
     pub(crate) fn within<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
         let is_single = self.end.is_empty();
         let single = is_single.then(|| live.get(self.key)).flatten();
-        let many = (!is_single && !self.is_empty())
-            .then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper())));
+        let many =
+            (!is_single && !self.is_empty()).then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper())));
         single
             .into_iter()
             .chain(many.into_iter().flatten().map(|(_, version)| version))

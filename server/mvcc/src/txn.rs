@@ -5,8 +5,8 @@ use crate::keyspace::{Keyspace, PendingRevision};
 use crate::span::Span;
 use crate::version::{Version, VersionFields};
 use berth_etcd3::kv::{
-    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Operation, PutRequest,
-    PutResponse, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Operation, PutRequest, PutResponse,
+    RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
 use berth_etcd3::{Error, ResponseHeader};
 use std::cmp::Ordering;
@@ -83,9 +83,7 @@ impl Keyspace {
 
     /// Evaluates a comparison. A missing key has zero in all numeric fields, and fails any value comparison.
     fn evaluate_compare(&self, compare: &Compare) -> bool {
-        let mut versions = self
-            .within(Span::new(&compare.key, &compare.range_end))
-            .peekable();
+        let mut versions = self.within(Span::new(&compare.key, &compare.range_end)).peekable();
         if versions.peek().is_none() {
             return compare.target != CompareTarget::Value as i32 && compare_matches(compare, None);
         }
@@ -144,8 +142,7 @@ impl Keyspace {
 }
 
 fn compare_matches(compare: &Compare, version: Option<&Version>) -> bool {
-    let numbers =
-        |of: fn(&Version) -> i64, expected: Option<i64>| version.map_or(0, of).cmp(&expected.unwrap_or(0));
+    let numbers = |of: fn(&Version) -> i64, expected: Option<i64>| version.map_or(0, of).cmp(&expected.unwrap_or(0));
     let order = match CompareTarget::of(compare.target) {
         Some(CompareTarget::Version) => numbers(Version::number, compare.version),
         Some(CompareTarget::Create) => numbers(Version::create_revision, compare.create_revision),

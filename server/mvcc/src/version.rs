@@ -68,10 +68,7 @@ impl Version {
             return Version::new(fields, self.value());
         }
         let value_owner = Some(self.value_holder().clone());
-        Version(ThinArc::from_header_and_slice(
-            Header { fields, value_owner },
-            &[],
-        ))
+        Version(ThinArc::from_header_and_slice(Header { fields, value_owner }, &[]))
     }
 
     fn value_holder(&self) -> &Version {
@@ -164,12 +161,7 @@ impl Version {
 
     /// A hash that almost certainly differs between different versions.
     pub(crate) fn digest(&self) -> u64 {
-        let numbers = [
-            self.create_revision(),
-            self.mod_revision(),
-            self.number(),
-            self.lease(),
-        ];
+        let numbers = [self.create_revision(), self.mod_revision(), self.number(), self.lease()];
         let hash = numbers
             .into_iter()
             .map(i64::cast_unsigned)

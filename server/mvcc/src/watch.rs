@@ -261,11 +261,7 @@ impl<T> Watches<T> {
     }
 
     /// A watch's next changes: as many whole revisions as fit in `max_bytes`, and at least one.
-    pub fn next_batch(
-        &mut self,
-        WatchSlot(slot): WatchSlot,
-        max_bytes: u64,
-    ) -> Result<Batch, WatchCompacted> {
+    pub fn next_batch(&mut self, WatchSlot(slot): WatchSlot, max_bytes: u64) -> Result<Batch, WatchCompacted> {
         let keyspace = &self.keyspace;
         let mut batch = Batch {
             changes: Arc::default(),
@@ -289,9 +285,8 @@ impl<T> Watches<T> {
                     max_bytes,
                 };
                 let accepts = |version: &Version| spec.accepts(version);
-                (batch.changes, batch.bytes, next) = feed.batch(request, |feed| {
-                    collect_batch(feed.since(from), accepts, max_bytes)
-                });
+                (batch.changes, batch.bytes, next) =
+                    feed.batch(request, |feed| collect_batch(feed.since(from), accepts, max_bytes));
                 batch.fanout = feed.fanout;
                 watch.cursor = next.map_or(WatchCursor::Idle, |next| feed.join(next));
                 feed.leave(from);
@@ -300,12 +295,9 @@ impl<T> Watches<T> {
                 return Err(WatchCompacted(keyspace.compacted()));
             }
             WatchCursor::Queued(from) | WatchCursor::Behind(from) => {
-                let accepts =
-                    |version: &Version| spec.span().contains(version.key()) && spec.accepts(version);
+                let accepts = |version: &Version| spec.span().contains(version.key()) && spec.accepts(version);
                 (batch.changes, batch.bytes, next) = match self.summary.skip(keyspace, spec.span(), from) {
-                    ControlFlow::Break(from) if from <= keyspace.revision() => {
-                        (Arc::default(), 0, Some(from))
-                    }
+                    ControlFlow::Break(from) if from <= keyspace.revision() => (Arc::default(), 0, Some(from)),
                     ControlFlow::Break(from) | ControlFlow::Continue(from) => {
                         collect_batch(keyspace.changes_since(from), accepts, max_bytes)
                     }

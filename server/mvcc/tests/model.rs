@@ -91,9 +91,7 @@ impl Model {
                     };
                     self.change(keys, after);
                 }
-                Operation::Delete(delete) => {
-                    self.delete(keys, |kv| within(&kv.key, &delete.key, &delete.range_end))
-                }
+                Operation::Delete(delete) => self.delete(keys, |kv| within(&kv.key, &delete.key, &delete.range_end)),
                 Operation::Txn(nested) => self.txn(nested, keys)?,
                 Operation::Range(_) => {}
             }
@@ -188,11 +186,7 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
     let range = RangeRequest {
         revision: rng.i64((model.compacted - 1).max(1)..model.revision() + 2),
         limit: rng.i64(0..5),
-        sort_order: if by_age {
-            SortOrder::Descend
-        } else {
-            SortOrder::None
-        } as i32,
+        sort_order: if by_age { SortOrder::Descend } else { SortOrder::None } as i32,
         sort_target: if by_age { SortTarget::Mod } else { SortTarget::Key } as i32,
         key,
         range_end,
@@ -246,9 +240,10 @@ fn check_next_batch(
             return false;
         }
     };
-    let expected = model.events.iter().filter(|(kv, _)| {
-        (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &spec.key, &spec.end)
-    });
+    let expected = model
+        .events
+        .iter()
+        .filter(|(kv, _)| (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &spec.key, &spec.end));
     assert_eq!(batch.changes.len(), expected.clone().count());
     for (change, (after, before)) in batch.changes.iter().zip(expected) {
         let event = change.event(true);
@@ -277,10 +272,7 @@ fn writes_historical_reads_watches_and_snapshots_match_the_model() {
             read(rng, &keyspace, &model);
             if rng.u8(..100) == 0 {
                 let again = rebuilt(&keyspace);
-                assert_eq!(
-                    (again.digest(), again.bytes()),
-                    (keyspace.digest(), keyspace.bytes())
-                );
+                assert_eq!((again.digest(), again.bytes()), (keyspace.digest(), keyspace.bytes()));
                 keyspace = again;
             }
             if rng.u8(..4) > 0 {
@@ -364,10 +356,7 @@ fn unread_watch_lags_but_misses_no_events() {
     let batches = std::iter::repeat_with(|| watches.next_batch(slot, 1 << 20).unwrap().changes.len());
     let sizes: Vec<usize> = batches.take_while(|size| *size > 0).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 5_000);
-    assert!(
-        sizes.last() >= Some(&2_500),
-        "a revision is never divided: {sizes:?}"
-    );
+    assert!(sizes.last() >= Some(&2_500), "a revision is never divided: {sizes:?}");
 }
 
 /// A watch on the prefix `k` that reads only after a wake-up or a batch with `more` set.
@@ -412,11 +401,7 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
                     is_due: true,
                 });
             }
-            for _ in 0..if rng.u8(..100) == 0 {
-                1_200
-            } else {
-                rng.usize(..20)
-            } {
+            for _ in 0..if rng.u8(..100) == 0 { 1_200 } else { rng.usize(..20) } {
                 put(&mut keyspace, format!("k{}", changes.len()));
                 changes.push((keyspace.revision(), false));
             }
@@ -425,9 +410,7 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
                 delete_all(&mut keyspace);
                 changes.extend(std::iter::repeat_n((keyspace.revision(), true), count));
             }
-            watches.advance(&Arc::new(keyspace.clone()), |number| {
-                readers[*number].is_due = true
-            });
+            watches.advance(&Arc::new(keyspace.clone()), |number| readers[*number].is_due = true);
             fell_behind |= watches.backlog().0 > 1;
             for (number, reader) in readers.iter_mut().enumerate() {
                 if reader.is_due && rng.usize(..=number * number / 4) == 0 {
@@ -475,9 +458,5 @@ fn a_compaction_at_a_delete_frees_its_keys_and_keeps_its_events() {
         },
         (),
     );
-    assert!(
-        watches.next_batch(slot, 1).unwrap().changes[0]
-            .version
-            .is_tombstone()
-    );
+    assert!(watches.next_batch(slot, 1).unwrap().changes[0].version.is_tombstone());
 }

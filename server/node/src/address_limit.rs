@@ -68,9 +68,7 @@ impl Drop for AddressPermit {
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => {
-            Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - IPV6_PREFIX_BITS))).into()
-        }
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - IPV6_PREFIX_BITS))).into(),
     }
 }
 
@@ -95,10 +93,7 @@ mod tests {
             address_limit.counts().is_empty(),
             "no entries remain for disconnected clients"
         );
-        let _six = (
-            try_acquire("2001:db8::1").unwrap(),
-            try_acquire("2001:db8::2").unwrap(),
-        );
+        let _six = (try_acquire("2001:db8::1").unwrap(), try_acquire("2001:db8::2").unwrap());
         assert!(try_acquire("2001:db8:0:0:9::1").is_none(), "the same /64 prefix");
         assert!(try_acquire("2001:db8:0:1::1").is_some());
     }

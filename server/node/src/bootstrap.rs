@@ -101,10 +101,7 @@ fn advertised_peer_urls(config: &NodeConfig) -> Result<Vec<String>, BootstrapErr
 
 /// Derives the member's initial state from the config, querying the cluster when joining. If the data
 /// directory already holds a member, the bootstrap flags are ignored.
-pub(crate) async fn prepare_member(
-    config: &NodeConfig,
-    tls: Option<&Arc<Tls>>,
-) -> Result<NewMember, NodeError> {
+pub(crate) async fn prepare_member(config: &NodeConfig, tls: Option<&Arc<Tls>>) -> Result<NewMember, NodeError> {
     if Disk::is_marked_removed(&config.data_dir) {
         let path = config.data_dir.clone();
         return Err(NodeError::Removed { path });
@@ -202,9 +199,7 @@ pub(crate) fn check_urls(initial: &InitialCluster) -> Result<(), BootstrapError>
 
 /// Whether the URL is `http://HOST:PORT` or `https://HOST:PORT`.
 fn is_peer_url(url: &str) -> bool {
-    let rest = url
-        .strip_prefix("http://")
-        .or_else(|| url.strip_prefix("https://"));
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let address = rest.map(|rest| rest.trim_end_matches('/'));
     let parts = address.and_then(|address| address.rsplit_once(':'));
     parts.is_some_and(|(host, port)| {
@@ -259,10 +254,7 @@ pub(crate) fn local_member_attributes(
     let peer_urls = match named {
         _ if !config.advertise_peer_urls.is_empty() => config.advertise_peer_urls.clone(),
         Some(member) => member.peer_urls.clone(),
-        None => peer_addr
-            .map(|address| peer_url(config, address))
-            .into_iter()
-            .collect(),
+        None => peer_addr.map(|address| peer_url(config, address)).into_iter().collect(),
     };
     Member {
         id: 0,

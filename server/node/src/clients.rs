@@ -79,11 +79,7 @@ fn metrics_routes(app: Arc<App>) -> Router {
 }
 
 /// Serves `/metrics` and `/health` until shutdown.
-pub(crate) fn serve_metrics(
-    listeners: Vec<BoundListener>,
-    tls: Option<&Arc<Tls>>,
-    app: &Arc<App>,
-) -> ServerHandle {
+pub(crate) fn serve_metrics(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: &Arc<App>) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
     let port_service = PortService::metrics(metrics_routes(Arc::clone(app)));
     listener::serve(
@@ -97,11 +93,7 @@ pub(crate) fn serve_metrics(
 }
 
 /// Serves clients until shutdown.
-pub(crate) fn serve_clients(
-    listeners: Vec<BoundListener>,
-    tls: Option<&Arc<Tls>>,
-    app: Arc<App>,
-) -> ServerHandle {
+pub(crate) fn serve_clients(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: Arc<App>) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
     let clock = app.handle.clock;
     let routes = routes(Arc::clone(&app));

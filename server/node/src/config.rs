@@ -254,9 +254,7 @@ impl InitialCluster {
             let split = part.trim().split_once('=');
             let (name, url) = split
                 .filter(|(name, url)| !name.is_empty() && !url.is_empty())
-                .ok_or_else(|| BootstrapError::InvalidEntry {
-                    part: part.to_owned(),
-                })?;
+                .ok_or_else(|| BootstrapError::InvalidEntry { part: part.to_owned() })?;
             let url = url.to_owned();
             match members.iter_mut().find(|member| member.name == name) {
                 Some(member) => member.peer_urls.push(url),

@@ -249,10 +249,7 @@ impl Disk {
         Arc::clone(&self.metrics)
     }
 
-    fn stop_on_error(
-        &mut self,
-        step: impl FnOnce(&mut Disk) -> Result<(), DiskError>,
-    ) -> Result<(), DiskError> {
+    fn stop_on_error(&mut self, step: impl FnOnce(&mut Disk) -> Result<(), DiskError>) -> Result<(), DiskError> {
         if self.stopped {
             return Err(DiskError::Stopped);
         }

@@ -127,9 +127,7 @@ impl Effects {
         budget
             .requires_login
             .store(store.auth().is_enabled(), Ordering::Relaxed);
-        budget
-            .history_bytes
-            .store(store.history_bytes(), Ordering::Relaxed);
+        budget.history_bytes.store(store.history_bytes(), Ordering::Relaxed);
         budget
             .snapshot_backlog
             .store(replica.snapshot_backlog(), Ordering::Relaxed);
@@ -226,11 +224,7 @@ impl Effects {
                     }
                 }
                 Effect::Send(message) => self.peers.send(message),
-                Effect::SendSnapshot {
-                    message,
-                    index,
-                    store,
-                } => self.peers.send_snapshot(message, index, store),
+                Effect::SendSnapshot { message, index, store } => self.peers.send_snapshot(message, index, store),
                 Effect::LeaderChanged { leader, .. } => {
                     Metrics::add(&self.shared.metrics.leader_changes, 1);
                     self.peers.cluster().on_leader_change(leader != 0);
@@ -365,10 +359,7 @@ impl Effects {
             // The event loop may already have stopped.
             drop(requests.send(Request::SnapshotDone { index, saved }));
         };
-        match std::thread::Builder::new()
-            .name("snapshot".to_owned())
-            .spawn(save)
-        {
+        match std::thread::Builder::new().name("snapshot".to_owned()).spawn(save) {
             Ok(thread) => self.snapshot = Some(thread),
             Err(error) => {
                 tracing::error!(index, %error, "snapshot not saved: cannot spawn a thread");

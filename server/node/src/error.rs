@@ -253,9 +253,7 @@ pub enum BootstrapError {
     #[error("--discovery-srv: cannot be used with --initial-cluster or --discovery")]
     SrvConflict,
     /// There is no peer URL to advertise for discovery.
-    #[error(
-        "--initial-advertise-peer-urls: needed with --discovery, unless --listen-peer is a single address"
-    )]
+    #[error("--initial-advertise-peer-urls: needed with --discovery, unless --listen-peer is a single address")]
     DiscoveryAddress,
 }
 

@@ -253,8 +253,7 @@ impl EventLoop {
         for _ in from..to {
             let id = self.new_id();
             let command = Command::bump();
-            self.replica
-                .queue(Input::Propose { id, command }, self.clock.now());
+            self.replica.queue(Input::Propose { id, command }, self.clock.now());
         }
     }
 
@@ -376,15 +375,11 @@ impl EventLoop {
         let now = self.clock.now();
         if let Input::Message(message) = input {
             if message.get_msg_type() == MessageType::MsgPropose {
-                if self.free_space.accepts_maintenance_writes() || self.replica.status().role != Role::Leader
-                {
+                if self.free_space.accepts_maintenance_writes() || self.replica.status().role != Role::Leader {
                     self.forwarded_writes.add(message, now);
                 } else {
                     // The remaining WAL space is reserved for writes that were already accepted.
-                    tracing::debug!(
-                        from = message.from,
-                        "a forwarded write was dropped: the disk is full"
-                    );
+                    tracing::debug!(from = message.from, "a forwarded write was dropped: the disk is full");
                 }
             } else if self.cannot_store(&message) {
                 tracing::debug!(from = message.from, "entries were dropped: the disk is full");
@@ -452,8 +447,8 @@ impl EventLoop {
     /// The member state reported to open v3 streams.
     fn condition(&self, now: Millis) -> ServingState {
         let cluster = self.effects.peers.cluster();
-        let timed_out = now.saturating_sub(cluster.leader_changed_at())
-            > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
+        let timed_out =
+            now.saturating_sub(cluster.leader_changed_at()) > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
         if self.stage() > stage::SERVING || !cluster.serves_clients() || self.effects.is_removed {
             ServingState::Stopped
         } else if self.replica.status().leader == 0 && timed_out {
@@ -517,7 +512,6 @@ impl EventLoop {
         let status = self.replica.status();
         let leads = status.leader == status.id;
         let reached = leads || self.effects.peers.is_reachable(status.leader);
-        self.has_leader =
-            status.leader != 0 && reached && !self.forwarded_writes.is_transferring(&status, now);
+        self.has_leader = status.leader != 0 && reached && !self.forwarded_writes.is_transferring(&status, now);
     }
 }

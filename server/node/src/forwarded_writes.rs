@@ -117,10 +117,6 @@ mod tests {
         assert_eq!(forwarded_writes.buffered.len(), 8);
         let mut forwarded_writes = ForwardedWrites::new(1);
         forwarded_writes.add(forward(2 * MAX_BUFFERED_BYTES), 0);
-        assert_eq!(
-            forwarded_writes.buffered.len(),
-            1,
-            "a single proposal always fits"
-        );
+        assert_eq!(forwarded_writes.buffered.len(), 1, "a single proposal always fits");
     }
 }

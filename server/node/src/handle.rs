@@ -132,10 +132,7 @@ impl Handle {
     }
 
     /// A quorum read in which the leader also renews a v3 lease or reports its remaining milliseconds.
-    pub(crate) async fn lease_read(
-        &self,
-        query: LeaseQuery,
-    ) -> Result<Result<Millis, ReplyError>, AdmissionError> {
+    pub(crate) async fn lease_read(&self, query: LeaseQuery) -> Result<Result<Millis, ReplyError>, AdmissionError> {
         self.confirm(Some(query)).await
     }
 

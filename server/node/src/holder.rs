@@ -10,8 +10,7 @@ const TCP_LISTEN: &str = "0A";
 
 /// The process that listens at an address, as `process 123 (berth)`.
 pub(crate) fn of_address(address: SocketAddr) -> Option<String> {
-    let tables =
-        ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
     let mut lines = tables.iter().flat_map(|table| table.lines().skip(1));
     let socket = lines.find_map(|line| conflicting_socket(line, address))?;
     let name = format!("socket:[{socket}]");

@@ -30,8 +30,7 @@ pub(crate) fn text_len(bytes: &[u8]) -> usize {
         .chain(rest)
         .map(extra)
         .sum();
-    let invalid =
-        str::from_utf8(bytes).map_or_else(|_| bytes.iter().filter(|byte| !byte.is_ascii()).count(), |_| 0);
+    let invalid = str::from_utf8(bytes).map_or_else(|_| bytes.iter().filter(|byte| !byte.is_ascii()).count(), |_| 0);
     bytes.len() + 2 + escapes + invalid * (MAX_ESCAPE_BYTES - 1)
 }
 

@@ -24,11 +24,7 @@ pub(crate) fn get_response_len(node: &NodeView) -> usize {
 
 /// Estimated length of [`event`] or [`transaction`].
 pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
-    let nodes = || {
-        events
-            .iter()
-            .flat_map(|event| event.prev.iter().chain([&event.node]))
-    };
+    let nodes = || events.iter().flat_map(|event| event.prev.iter().chain([&event.node]));
     estimate(|len| {
         nodes()
             .map(|node| node_len(&node.key, node.value.as_deref(), len))
@@ -162,8 +158,7 @@ pub(crate) fn error(error: &StoreError) -> Vec<u8> {
 
 /// Converts Unix milliseconds to a date and time.
 pub(crate) fn datetime_from_ms(wall_ms: i64) -> OffsetDateTime {
-    OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000)
-        .unwrap_or(OffsetDateTime::UNIX_EPOCH)
+    OffsetDateTime::from_unix_timestamp_nanos(i128::from(wall_ms) * 1_000_000).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 fn write_action(out: &mut Vec<u8>, action: &str) {

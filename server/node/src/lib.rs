@@ -48,12 +48,10 @@ mod v3_shared;
 mod version;
 mod watch_hub;
 
-pub use backup::{
-    BackupError, BackupHeader, BackupVerifier, RestoreError, RestoreOptions, RestoredMember, restore,
-};
+pub use backup::{BackupError, BackupHeader, BackupVerifier, RestoreError, RestoreOptions, RestoredMember, restore};
 pub use config::{
-    AutoCompaction, ClientLimits, HostPage, HostPages, HostsKeys, HostsSettings, InitialCluster,
-    InitialMember, LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
+    AutoCompaction, ClientLimits, HostPage, HostPages, HostsKeys, HostsSettings, InitialCluster, InitialMember,
+    LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};

@@ -11,11 +11,7 @@ const BACKLOG: u32 = 4_096;
 
 /// Binds the `plain` and `secure` (TLS) addresses. A missing IPv6 loopback, which `localhost` may resolve to,
 /// is tolerated if another address binds. `flag` is used in error messages.
-pub(crate) fn listen(
-    flag: &str,
-    plain: &[SocketAddr],
-    secure: &[SocketAddr],
-) -> Result<Vec<BoundListener>, NodeError> {
+pub(crate) fn listen(flag: &str, plain: &[SocketAddr], secure: &[SocketAddr]) -> Result<Vec<BoundListener>, NodeError> {
     let addresses = [plain, secure].concat();
     let mut listeners = Vec::with_capacity(addresses.len());
     let mut missing = None;
@@ -90,9 +86,7 @@ pub(crate) fn url(address: SocketAddr, secure: bool) -> String {
 fn is_missing_ipv6_loopback(address: SocketAddr, error: &io::Error) -> bool {
     let absent = [rustix::io::Errno::ADDRNOTAVAIL, rustix::io::Errno::AFNOSUPPORT];
     let number = error.raw_os_error();
-    address.is_ipv6()
-        && address.ip().is_loopback()
-        && absent.iter().any(|errno| Some(errno.raw_os_error()) == number)
+    address.is_ipv6() && address.ip().is_loopback() && absent.iter().any(|errno| Some(errno.raw_os_error()) == number)
 }
 
 fn bind(address: SocketAddr, v6_only: bool) -> io::Result<TcpListener> {

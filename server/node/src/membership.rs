@@ -78,11 +78,7 @@ impl MembershipChange {
                 let mut theirs = member.peer_urls.iter();
                 theirs.any(|existing| urls.iter().any(|url| same(url, existing)))
             });
-            if taken {
-                Err(ChangeOutcome::UrlTaken)
-            } else {
-                Ok(())
-            }
+            if taken { Err(ChangeOutcome::UrlTaken) } else { Ok(()) }
         };
         match self {
             MembershipChange::Add { id, peer_urls } => {
@@ -199,9 +195,7 @@ mod tests {
             update(1, "http://h:2").into_proposal(&members()),
             Err(ChangeOutcome::UrlTaken)
         );
-        let change = update(2, "http://h:2")
-            .into_proposal(&members())
-            .expect("its own URL");
+        let change = update(2, "http://h:2").into_proposal(&members()).expect("its own URL");
         assert_eq!(change, Some(Change::Update(members()[1].clone())));
     }
 }

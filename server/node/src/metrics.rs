@@ -83,11 +83,7 @@ impl Metrics {
 
     /// Records the result of saving a snapshot.
     pub(crate) fn record_snapshot(&self, saved: bool, took: Duration) {
-        let counter = if saved {
-            &self.snapshots
-        } else {
-            &self.failed_snapshots
-        };
+        let counter = if saved { &self.snapshots } else { &self.failed_snapshots };
         counter.fetch_add(1, Ordering::Relaxed);
         self.snapshot_failing.store(u64::from(!saved), Ordering::Relaxed);
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
@@ -120,12 +116,7 @@ mod tests {
         assert_eq!(Metrics::get(&metrics.snapshot_failing), 1);
         metrics.record_snapshot(true, Duration::from_millis(3));
         assert_eq!(Metrics::get(&metrics.snapshot_failing), 0);
-        let counts = [
-            &metrics.snapshots,
-            &metrics.failed_snapshots,
-            &metrics.snapshots_us,
-        ]
-        .map(Metrics::get);
+        let counts = [&metrics.snapshots, &metrics.failed_snapshots, &metrics.snapshots_us].map(Metrics::get);
         assert_eq!(counts, [1, 1, 5_000]);
     }
 }

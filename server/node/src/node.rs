@@ -78,11 +78,7 @@ impl Node {
         }
         bootstrap::discover(&mut config).await?;
         let new_member = bootstrap::prepare_member(&config, loaded.peers.as_ref()).await?;
-        let listeners = listen(
-            "--listen-client",
-            &config.client_listen,
-            &config.tls.client_listen,
-        )?;
+        let listeners = listen("--listen-client", &config.client_listen, &config.tls.client_listen)?;
         let metrics_listeners = listen_for_metrics(&config.metrics_listen)?;
         let peer_listeners = match config.peer_listen.as_slice() {
             [] => Vec::new(),
@@ -104,11 +100,7 @@ impl Node {
             odd_voters: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.odd_voters)),
         })
         .await?;
-        let state = handle
-            .snapshot()
-            .await
-            .map_err(|_| NodeError::EventLoopExited)?
-            .store;
+        let state = handle.snapshot().await.map_err(|_| NodeError::EventLoopExited)?.store;
         let has_cluster_keys = state.has_traces_of(&cluster_directory());
         let app = Arc::new(App::new(handle.clone(), &config, has_cluster_keys));
         let access = config.hosts.as_ref().map(|hosts| HostAccess {
@@ -121,16 +113,13 @@ impl Node {
             .into_iter()
             .collect();
         tasks.spawn(v3::run_auto_compaction(handle.clone(), config.auto_compaction));
-        let metrics = metrics_listeners
-            .map(|listeners| clients::serve_metrics(listeners, loaded.clients.as_ref(), &app));
+        let metrics =
+            metrics_listeners.map(|listeners| clients::serve_metrics(listeners, loaded.clients.as_ref(), &app));
         let peer_tls = loaded.peers.filter(|_| config.tls.peer_listen);
         let peers = (!peer_listeners.is_empty())
             .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster), access));
         if is_restart {
-            handle
-                .cluster
-                .probe_for_claims(config.initial_cluster.as_ref())
-                .await;
+            handle.cluster.probe_for_claims(config.initial_cluster.as_ref()).await;
         }
         let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {

@@ -257,10 +257,7 @@ impl Cluster {
     /// All candidate peer URLs of a member.
     fn peer_urls(&self, id: u64) -> Vec<String> {
         let mut urls = self.direct_peer_urls(id);
-        let looked_up = locked(&self.discovered_urls)
-            .get(&id)
-            .cloned()
-            .unwrap_or_default();
+        let looked_up = locked(&self.discovered_urls).get(&id).cloned().unwrap_or_default();
         let more: Vec<String> = looked_up.into_iter().filter(|url| !urls.contains(url)).collect();
         urls.extend(more);
         urls
@@ -339,12 +336,9 @@ impl Cluster {
                     }
                 } else if self.dynamic_addresses && !reported.peer_urls.is_empty() {
                     // Another member's address can be reused only after that member has reported its new one.
-                    let mut others = membership
-                        .members
-                        .values()
-                        .filter(|other| other.id != reported.id);
-                    let holder = others
-                        .find(|other| other.peer_urls.iter().any(|url| reported.peer_urls.contains(url)));
+                    let mut others = membership.members.values().filter(|other| other.id != reported.id);
+                    let holder =
+                        others.find(|other| other.peer_urls.iter().any(|url| reported.peer_urls.contains(url)));
                     let has_moved = |holder: &Member| {
                         let now = if holder.id == self.local_member.id {
                             Some(&self.local_member)
@@ -358,8 +352,7 @@ impl Cluster {
                         // Members that swapped addresses would deadlock. Publish the new URL with a trailing
                         // slash to avoid the conflict and free the old one.
                         Some(holder) if has_moved(holder) => {
-                            wanted.peer_urls =
-                                reported.peer_urls.iter().map(|url| format!("{url}/")).collect();
+                            wanted.peer_urls = reported.peer_urls.iter().map(|url| format!("{url}/")).collect();
                         }
                         Some(_) => {}
                     }
@@ -409,9 +402,7 @@ impl Cluster {
     /// The WAL space status that a peer last reported.
     pub(crate) fn peer_log_space(&self, id: u64) -> LogSpace {
         let links = self.links.load();
-        links
-            .get(&id)
-            .map_or(LogSpace::Unknown, |link| link.log_space.get())
+        links.get(&id).map_or(LogSpace::Unknown, |link| link.log_space.get())
     }
 
     /// The connections to the other members.
@@ -536,11 +527,7 @@ impl Peers {
         let own = self.cluster.identity.member;
         // A joining member has no membership yet and uses the list it received at join time.
         let member_ids = if membership.is_empty() {
-            self.cluster
-                .initial_members
-                .iter()
-                .map(|member| member.id)
-                .collect()
+            self.cluster.initial_members.iter().map(|member| member.id).collect()
         } else {
             membership.members.keys().copied().collect::<Vec<_>>()
         };
@@ -573,10 +560,7 @@ impl Peers {
         let link = Arc::new(Link::new(id));
         let (control, control_outlet) = outbox::new(CONTROL_QUEUE);
         let (bulk, bulk_outlet) = outbox::new(BULK_QUEUE);
-        for (stream, outlet) in [
-            (StreamKind::Control, control_outlet),
-            (StreamKind::Bulk, bulk_outlet),
-        ] {
+        for (stream, outlet) in [(StreamKind::Control, control_outlet), (StreamKind::Bulk, bulk_outlet)] {
             let sender = sender::run(Arc::clone(&self.cluster), Arc::clone(&link), stream, outlet);
             self.runtime.spawn(sender);
         }
@@ -607,8 +591,7 @@ impl Peers {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let waiting = link.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = waiting == 0 || waiting + bytes <= MAX_BULK_BYTES;
-        let sent =
-            fits && link.up(stream).load(Ordering::Relaxed) && outbox.send(message, bytes, link).is_ok();
+        let sent = fits && link.up(stream).load(Ordering::Relaxed) && outbox.send(message, bytes, link).is_ok();
         if !sent {
             link.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             link.record_drop();
@@ -630,8 +613,7 @@ impl Peers {
             return self.cluster.inbox.push(lost, None);
         };
         let (cluster, link) = (Arc::clone(&self.cluster), Arc::clone(&streams.link));
-        self.runtime
-            .spawn(snapshot::send(cluster, link, message, index, store));
+        self.runtime.spawn(snapshot::send(cluster, link, message, index, store));
     }
 
     /// Notifies a member of its removal.

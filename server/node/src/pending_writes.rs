@@ -86,8 +86,7 @@ mod tests {
     #[test]
     fn buffered_bytes_are_limited() {
         let mut pending_writes = PendingWrites::new(10);
-        let held =
-            |pending_writes: &mut PendingWrites, bytes, now| pending_writes.add(write(bytes), now).is_none();
+        let held = |pending_writes: &mut PendingWrites, bytes, now| pending_writes.add(write(bytes), now).is_none();
         let quarter = MAX_PENDING_BYTES / 4;
         let all = (0..6)
             .map(|now| held(&mut pending_writes, quarter, now))

@@ -274,11 +274,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
 }
 
 /// Sets `TCP_NODELAY`, and enables keepalive and `TCP_USER_TIMEOUT` to detect dead peers.
-fn configure_socket(
-    socket: &TcpStream,
-    keepalive_idle: Duration,
-    user_timeout_ms: Option<u32>,
-) -> std::io::Result<()> {
+fn configure_socket(socket: &TcpStream, keepalive_idle: Duration, user_timeout_ms: Option<u32>) -> std::io::Result<()> {
     use rustix::net::sockopt;
     // Small responses are written in full, so Nagle's algorithm would only add latency.
     socket.set_nodelay(true)?;

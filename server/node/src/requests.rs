@@ -25,10 +25,7 @@ const COPY_BYTES_PER_CHANGE: u64 = 1 << 10;
 #[derive(Debug)]
 pub(crate) enum Request {
     /// A write, which gets exactly one reply.
-    Propose {
-        command: Command,
-        reply_tx: PendingReply,
-    },
+    Propose { command: Command, reply_tx: PendingReply },
     /// A linearizable read barrier: after the reply, the published view is current. With a lease query, the
     /// reply is the lease's remaining time.
     QuorumRead {
@@ -41,9 +38,7 @@ pub(crate) enum Request {
         reply_tx: oneshot::Sender<WatchResponse>,
     },
     /// Takes a snapshot of the whole state.
-    Snapshot {
-        reply_tx: oneshot::Sender<StateSnapshot>,
-    },
+    Snapshot { reply_tx: oneshot::Sender<StateSnapshot> },
     /// A membership change or leadership transfer. Only the leader performs it.
     Change {
         request: MembershipChange,
@@ -267,9 +262,7 @@ impl RenderedEvent {
     /// The approximate fan-out. Uses the previous event's count too, because the first watcher may read this
     /// before the last is notified.
     pub(crate) fn receivers(&self) -> u32 {
-        self.receivers
-            .load(Ordering::Relaxed)
-            .max(self.previous_receivers)
+        self.receivers.load(Ordering::Relaxed).max(self.previous_receivers)
     }
 }
 

@@ -21,11 +21,7 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
         peer,
     } = &config.tls;
     let metrics_use_tls = config.metrics_listen.iter().any(|(_, over_tls)| *over_tls);
-    check(
-        Port::Clients,
-        client,
-        !client_listen.is_empty() || metrics_use_tls,
-    )?;
+    check(Port::Clients, client, !client_listen.is_empty() || metrics_use_tls)?;
     check(Port::Peers, peer, *peer_listen)?;
     check_cluster(config)?;
     if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.require_client_cert {
@@ -34,10 +30,7 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
     warn_unused_protocol(client, peer);
     for url in &config.advertise_client_urls {
         if config.client_listen.is_empty() && url.starts_with("http://") {
-            tracing::warn!(
-                url,
-                "the advertised client URL is http, but all listeners use https"
-            );
+            tracing::warn!(url, "the advertised client URL is http, but all listeners use https");
         }
     }
     let open = |port, settings: &TlsSettings| match settings.cert {

@@ -91,8 +91,7 @@ impl V3Shared {
 
     /// Dispatches changes up to this already published keyspace to the watches.
     pub(crate) fn advance(&self, keyspace: &Arc<Keyspace>) {
-        self.watches()
-            .advance(keyspace, |(notifier, id)| notifier.notify(*id));
+        self.watches().advance(keyspace, |(notifier, id)| notifier.notify(*id));
     }
 
     pub(crate) fn quota(&self) -> u64 {
@@ -136,7 +135,6 @@ impl V3Shared {
 
     /// Clears the alarm, unless the keyspace is still over quota.
     pub(crate) fn disarm(&self, keyspace: &Keyspace) {
-        self.is_full
-            .store(keyspace.bytes() > self.quota(), Ordering::Relaxed);
+        self.is_full.store(keyspace.bytes() > self.quota(), Ordering::Relaxed);
     }
 }

@@ -1,9 +1,7 @@
 //! Delivers v2 watch events from the replica to client connections.
 
 use crate::handle::MAX_REQUESTS;
-use crate::requests::{
-    RenderedEvent, Shared, WatchNotice, WatchPayload, WatchReceiver, WatchRequest, WatchResponse,
-};
+use crate::requests::{RenderedEvent, Shared, WatchNotice, WatchPayload, WatchReceiver, WatchRequest, WatchResponse};
 use berth_replica::{Input, Millis};
 use berth_store::{Event, HISTORY_EVENTS, WatchId};
 use std::collections::HashMap;
@@ -61,11 +59,7 @@ impl WatchHub {
     }
 
     /// Registers a watch request and returns the replica input that opens it.
-    pub(crate) fn open(
-        &mut self,
-        request: WatchRequest,
-        reply_tx: oneshot::Sender<WatchResponse>,
-    ) -> Option<Input> {
+    pub(crate) fn open(&mut self, request: WatchRequest, reply_tx: oneshot::Sender<WatchResponse>) -> Option<Input> {
         if self.is_shut_down || self.open.len() >= self.shared.limits.watches {
             let response = if self.is_shut_down {
                 WatchResponse::ShuttingDown

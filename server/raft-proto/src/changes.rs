@@ -2,9 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::eraftpb::{
-    ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
-};
+use crate::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
 /// Creates a configuration change for one member.
 #[must_use]
@@ -122,10 +120,7 @@ mod tests {
             id: 3,
         };
         let new = old.as_v2().into_owned();
-        assert_eq!(
-            new.changes,
-            [new_conf_change_single(7, ConfChangeType::RemoveNode)]
-        );
+        assert_eq!(new.changes, [new_conf_change_single(7, ConfChangeType::RemoveNode)]);
         assert_eq!(new.context, [1]);
         assert!(old.as_v1().is_some() && new.as_v1().is_none());
     }

@@ -12,7 +12,7 @@ pub use changes::{ConfChangeI, conf_state_eq, new_conf_change_single};
 /// The re-exports that raft-rs imports.
 pub mod prelude {
     pub use crate::eraftpb::{
-        ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry,
-        EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
+        ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType,
+        HardState, Message, MessageType, Snapshot, SnapshotMetadata,
     };
 }

@@ -149,8 +149,7 @@ mod tests {
         assert!(!snapshots.start_if_due(1_000, LogStorage::Files.snapshot_threshold(6 << 20)));
         assert_eq!(LogStorage::Files.snapshot_threshold(1 << 20), 0);
         assert!(
-            snapshots.start_if_due(1_000, LogStorage::Memory.snapshot_threshold(40 << 20))
-                && snapshots.finish(1_000)
+            snapshots.start_if_due(1_000, LogStorage::Memory.snapshot_threshold(40 << 20)) && snapshots.finish(1_000)
         );
         snapshots.record_applied(101 << 20);
         assert!(

@@ -45,17 +45,13 @@ mod tests {
             assert_eq!(ranks, [Some(0), Some(1), Some(2)].into());
         }
         let firsts = (1..50).filter(|term| campaign_rank(7, *term, &voters) == Some(0));
-        assert!(
-            (5..45).contains(&firsts.count()),
-            "the first is not always the same"
-        );
+        assert!((5..45).contains(&firsts.count()), "the first is not always the same");
         assert_eq!(campaign_rank(8, 1, &voters), None, "a non-voter has no rank");
     }
 
     #[test]
     fn members_rarely_get_the_same_timeout() {
-        let collisions =
-            (1..200).filter(|term| timeout_ticks(7, 1, *term, 10) == timeout_ticks(7, 2, *term, 10));
+        let collisions = (1..200).filter(|term| timeout_ticks(7, 1, *term, 10) == timeout_ticks(7, 2, *term, 10));
         assert!(collisions.count() < 40);
     }
 }

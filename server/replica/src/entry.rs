@@ -27,10 +27,7 @@ impl Origin {
             .try_into()
             .map_err(|_| CodecError::Origin { bytes: bytes.len() })?;
         let [incarnation, sequence] = [&whole[..8], &whole[8..]].map(big_endian);
-        Ok(Origin {
-            incarnation,
-            sequence,
-        })
+        Ok(Origin { incarnation, sequence })
     }
 }
 

@@ -94,12 +94,7 @@ impl ClusterClock {
 
     /// Returns the cluster time for an expiry proposal if a key is due and no such proposal is in flight, and
     /// marks it as in flight.
-    pub(crate) fn start_expiry(
-        &mut self,
-        deadline: Option<u64>,
-        replicated: u64,
-        now: Millis,
-    ) -> Option<u64> {
+    pub(crate) fn start_expiry(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
         let deadline = deadline.filter(|_| self.paused_at.is_none())?;
         let cluster = self.now(replicated, now);
         if self.proposed || deadline >= cluster {
@@ -149,10 +144,7 @@ mod tests {
         );
         assert_eq!(clock.start_expiry(Some(10), 5_000, 9_000), None);
         clock.set_paused(false, 10_000);
-        assert_eq!(
-            (clock.now(5_000, 10_100), clock.paused_time(5_000)),
-            (6_100, None)
-        );
+        assert_eq!((clock.now(5_000, 10_100), clock.paused_time(5_000)), (6_100, None));
         // Another member was leader in between.
         clock.set_paused(true, 20_000);
         clock.stop();

@@ -41,11 +41,7 @@ pub(crate) fn encode(queries: impl Iterator<Item = LeaseQuery>) -> Vec<u8> {
 /// Decodes each lease's remaining milliseconds, in query order.
 pub(crate) fn decode_ttls(bytes: &[u8]) -> impl Iterator<Item = Millis> {
     let (fields, _) = bytes.as_chunks::<8>();
-    fields
-        .iter()
-        .skip(1)
-        .step_by(2)
-        .map(|field| u64::from_be_bytes(*field))
+    fields.iter().skip(1).step_by(2).map(|field| u64::from_be_bytes(*field))
 }
 
 #[derive(Clone, Copy)]

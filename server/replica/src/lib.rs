@@ -29,9 +29,7 @@ pub mod wal;
 mod watches;
 
 pub use change::membership_change;
-pub use codec::{
-    MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, decode_entry, decode_message, encode_entry, encode_message,
-};
+pub use codec::{MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, decode_entry, decode_message, encode_entry, encode_message};
 pub use config::{Limits, Recovered, ReplicaConfig};
 pub use effect::{ChangeReply, Effect, Persist, Reply, SnapshotMeta, Status};
 pub use error::{ChangeError, CodecError, FatalError, ReplicaError, ReplyError};

@@ -40,10 +40,7 @@ impl Log {
             snapshot,
             entries,
         } = recovered;
-        let meta = snapshot
-            .as_ref()
-            .map(|(meta, _)| meta.clone())
-            .unwrap_or_default();
+        let meta = snapshot.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();
         let mut kept = VecDeque::with_capacity(entries.len());
         let mut last = meta.index;
         for entry in entries.into_iter().filter(|entry| entry.index > meta.index) {
@@ -235,17 +232,15 @@ impl Storage for Log {
         let needed = request_index.max(self.base.0).max(1);
         match &self.latest {
             // The receiver would reject a snapshot whose membership does not include it.
-            Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => {
-                Ok(Snapshot {
-                    data: meta.effective_membership().encode(),
-                    metadata: Some(SnapshotMetadata {
-                        conf_state: Some(meta.effective_membership().conf_state()),
-                        index: meta.index,
-                        term: meta.term,
-                        level: meta.level.into(),
-                    }),
-                })
-            }
+            Some((meta, _)) if meta.index >= needed && meta.effective_membership().contains(to) => Ok(Snapshot {
+                data: meta.effective_membership().encode(),
+                metadata: Some(SnapshotMetadata {
+                    conf_state: Some(meta.effective_membership().conf_state()),
+                    index: meta.index,
+                    term: meta.term,
+                    level: meta.level.into(),
+                }),
+            }),
             Some(_) | None => {
                 self.snapshot_requested.set(true);
                 Err(StorageError::SnapshotTemporarilyUnavailable.into())

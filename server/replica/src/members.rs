@@ -172,12 +172,7 @@ impl Membership {
     pub(crate) fn from_conf_state(conf: &ConfState) -> Membership {
         let mut membership = Membership::default();
         membership.set(conf);
-        let sets = [
-            &conf.voters,
-            &conf.learners,
-            &conf.voters_outgoing,
-            &conf.learners_next,
-        ];
+        let sets = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
         for id in sets.into_iter().flatten() {
             membership.members.insert(*id, Member::with_id(*id));
         }

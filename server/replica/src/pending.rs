@@ -57,10 +57,7 @@ impl Pending {
     /// Resolves proposals once the entry at `index` is applied; `own` is the entry's sequence number if this
     /// incarnation proposed it.
     pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> Resolution {
-        let overwritten = self
-            .by_index
-            .remove(&index)
-            .filter(|sequence| own != Some(*sequence));
+        let overwritten = self.by_index.remove(&index).filter(|sequence| own != Some(*sequence));
         Resolution {
             applied: own.and_then(|sequence| self.remove(sequence)),
             superseded: overwritten.and_then(|sequence| self.remove(sequence)),

@@ -93,11 +93,7 @@ impl Reads {
         else {
             return;
         };
-        let mut reads = round
-            .reads
-            .iter_mut()
-            .filter(|read| read.query.is_some())
-            .peekable();
+        let mut reads = round.reads.iter_mut().filter(|read| read.query.is_some()).peekable();
         for (id, left_ms) in round.lease_reads.iter().zip(ttls) {
             if let Some(read) = reads.next_if(|read| read.id == *id) {
                 read.left_ms = left_ms;
@@ -129,9 +125,7 @@ impl Reads {
         let later = self.confirmed.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed, later);
         let ready = ready.into_values().flatten();
-        ready
-            .map(|read| (read.id, read.query.map(|_| read.left_ms)))
-            .collect()
+        ready.map(|read| (read.id, read.query.map(|_| read.left_ms))).collect()
     }
 
     /// Handles a tick: requeues the reads of lost rounds, and removes and returns the reads that timed out.
@@ -154,9 +148,7 @@ impl Reads {
         self.in_flight
             .values_mut()
             .for_each(|round| round.reads.retain(&mut keep));
-        self.confirmed
-            .values_mut()
-            .for_each(|reads| reads.retain(&mut keep));
+        self.confirmed.values_mut().for_each(|reads| reads.retain(&mut keep));
         timed_out
     }
 }

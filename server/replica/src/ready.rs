@@ -216,9 +216,10 @@ impl Consensus {
             tracing::debug!(%error, "message dropped by raft");
         }
         if is_notice {
-            self.node.raft.msgs.pop_if(|response| {
-                response.get_msg_type() == MessageType::MsgAppendResponse && !response.reject
-            });
+            self.node
+                .raft
+                .msgs
+                .pop_if(|response| response.get_msg_type() == MessageType::MsgAppendResponse && !response.reject);
         }
         self.pin_election_timeout();
     }
@@ -324,9 +325,7 @@ impl Consensus {
         // reverts to counting votes by the old membership.
         let changes = committed.iter().any(|entry| !entry::is_normal(entry));
         if changes {
-            self.conf_change_index = committed
-                .last()
-                .map_or(self.conf_change_index, |entry| entry.index);
+            self.conf_change_index = committed.last().map_or(self.conf_change_index, |entry| entry.index);
             self.conf_change_persist = number;
             self.unsaved = Some(self.node.raft.hard_state());
         }
@@ -371,11 +370,7 @@ impl Consensus {
         }
     }
 
-    fn install(
-        &mut self,
-        number: u64,
-        meta: &SnapshotMeta,
-    ) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
+    fn install(&mut self, number: u64, meta: &SnapshotMeta) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
         let incoming = self.incoming.take().filter(|(index, _)| *index == meta.index);
         let (_, store) = incoming.ok_or(FatalError::MissingState { index: meta.index })?;
         self.node.mut_store().install(meta);
@@ -419,12 +414,7 @@ impl Consensus {
 
     /// The index through which the log can be compacted after a durable snapshot; `is_active` reports whether
     /// a peer was recently active.
-    pub(crate) fn compaction_index(
-        &self,
-        snapshot: u64,
-        limits: &Limits,
-        is_active: impl Fn(u64) -> bool,
-    ) -> u64 {
+    pub(crate) fn compaction_index(&self, snapshot: u64, limits: &Limits, is_active: impl Fn(u64) -> bool) -> u64 {
         if self.is_only_member() {
             return snapshot;
         }

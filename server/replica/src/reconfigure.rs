@@ -101,9 +101,7 @@ impl Replica {
         let index = entry.index;
         let step = change::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
         let own = match &step {
-            ConfEntry::Change { origin, .. } if origin.incarnation == self.config.incarnation => {
-                Some(origin.sequence)
-            }
+            ConfEntry::Change { origin, .. } if origin.incarnation == self.config.incarnation => Some(origin.sequence),
             ConfEntry::Change { .. } | ConfEntry::LeaveJoint => None,
         };
         let before = self.membership().clone();
@@ -152,8 +150,7 @@ impl Replica {
     }
 
     fn reply_to_change(&mut self, id: RequestId, outcome: Result<(), ChangeError>) {
-        self.effects
-            .push(Effect::ChangeReply(ChangeReply { id, outcome }));
+        self.effects.push(Effect::ChangeReply(ChangeReply { id, outcome }));
     }
 
     pub(crate) fn tick_changes(&mut self) {

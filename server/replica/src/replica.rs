@@ -149,12 +149,8 @@ impl Replica {
                     stream,
                     since,
                 };
-                self.watches.open(
-                    request,
-                    &self.store,
-                    Position { applied, term },
-                    &mut self.effects,
-                );
+                self.watches
+                    .open(request, &self.store, Position { applied, term }, &mut self.effects);
             }
             Input::Unwatch { id } => self.watches.close(id),
             Input::Persisted { number } => {

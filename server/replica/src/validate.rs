@@ -52,10 +52,7 @@ pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), Dr
         DropReason::Address,
     )?;
     require(message.context.len() <= MAX_CONTEXT_BYTES, DropReason::Context)?;
-    require(
-        message.request_snapshot == 0 && message.priority == 0,
-        DropReason::Kind,
-    )?;
+    require(message.request_snapshot == 0 && message.priority == 0, DropReason::Kind)?;
     let kind = MessageType::try_from(message.msg_type).map_err(|_| DropReason::Kind)?;
     check_sender(kind, message.from, receiver)?;
     check_term(kind, message, receiver)?;
@@ -140,10 +137,7 @@ fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropRe
     let mut index = message.index;
     for entry in &message.entries {
         require(entry.index.checked_sub(1) == Some(index), DropReason::Entries)?;
-        require(
-            entry.term >= term && entry.term <= message.term,
-            DropReason::Entries,
-        )?;
+        require(entry.term >= term && entry.term <= message.term, DropReason::Entries)?;
         require(EntryType::try_from(entry.entry_type).is_ok(), DropReason::Entries)?;
         index = entry.index;
         term = entry.term;
@@ -248,22 +242,10 @@ mod tests {
     fn validates_address_term_and_message_type() {
         use MessageType::{MsgHeartbeat, MsgHup, MsgReadIndex, MsgRequestVote};
         assert_eq!(drop_reason(MsgRequestVote, |_| ()), None);
-        assert_eq!(
-            drop_reason(MsgRequestVote, |m| m.from = 0),
-            Some(DropReason::Address)
-        );
-        assert_eq!(
-            drop_reason(MsgRequestVote, |m| m.from = 8),
-            Some(DropReason::Removed)
-        );
-        assert_eq!(
-            drop_reason(MsgRequestVote, |m| m.from = 1),
-            Some(DropReason::Address)
-        );
-        assert_eq!(
-            drop_reason(MsgRequestVote, |m| m.to = 2),
-            Some(DropReason::Address)
-        );
+        assert_eq!(drop_reason(MsgRequestVote, |m| m.from = 0), Some(DropReason::Address));
+        assert_eq!(drop_reason(MsgRequestVote, |m| m.from = 8), Some(DropReason::Removed));
+        assert_eq!(drop_reason(MsgRequestVote, |m| m.from = 1), Some(DropReason::Address));
+        assert_eq!(drop_reason(MsgRequestVote, |m| m.to = 2), Some(DropReason::Address));
         assert_eq!(
             drop_reason(MsgRequestVote, |m| m.term = u64::MAX),
             Some(DropReason::Term)
@@ -271,10 +253,7 @@ mod tests {
         assert_eq!(drop_reason(MsgHeartbeat, |m| m.term = 0), Some(DropReason::Term));
         assert_eq!(drop_reason(MsgReadIndex, |_| ()), Some(DropReason::Term));
         assert_eq!(drop_reason(MsgHup, |_| ()), Some(DropReason::Kind));
-        assert_eq!(
-            drop_reason(MsgHeartbeat, |m| m.msg_type = 77),
-            Some(DropReason::Kind)
-        );
+        assert_eq!(drop_reason(MsgHeartbeat, |m| m.msg_type = 77), Some(DropReason::Kind));
         assert_eq!(
             drop_reason(MsgHeartbeat, |m| m.context = vec![0; 33]),
             Some(DropReason::Context)
@@ -294,28 +273,16 @@ mod tests {
         );
         assert_eq!(drop_reason(MsgPropose, unknown_sender), Some(DropReason::Address));
         assert_eq!(drop_reason(MsgTimeoutNow, |_| ()), None);
-        assert_eq!(
-            drop_reason(MsgTimeoutNow, |m| m.term = 4),
-            Some(DropReason::NotLeader)
-        );
-        assert_eq!(
-            drop_reason(MsgTimeoutNow, |m| m.from = 3),
-            Some(DropReason::NotLeader)
-        );
+        assert_eq!(drop_reason(MsgTimeoutNow, |m| m.term = 4), Some(DropReason::NotLeader));
+        assert_eq!(drop_reason(MsgTimeoutNow, |m| m.from = 3), Some(DropReason::NotLeader));
     }
 
     #[test]
     fn rejects_indexes_that_would_panic() {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat};
         assert_eq!(drop_reason(MsgHeartbeat, |m| m.commit = 5), None);
-        assert_eq!(
-            drop_reason(MsgHeartbeat, |m| m.commit = 6),
-            Some(DropReason::Index)
-        );
-        assert_eq!(
-            drop_reason(MsgAppendResponse, |m| m.index = 6),
-            Some(DropReason::Index)
-        );
+        assert_eq!(drop_reason(MsgHeartbeat, |m| m.commit = 6), Some(DropReason::Index));
+        assert_eq!(drop_reason(MsgAppendResponse, |m| m.index = 6), Some(DropReason::Index));
         let append = |m: &mut Message, from: u64, indices: &[u64]| {
             m.index = from;
             m.log_term = 2;
@@ -362,10 +329,7 @@ mod tests {
     #[test]
     fn validates_reads_forwarded_proposals_and_snapshots() {
         use MessageType::{MsgPropose, MsgReadIndex, MsgReadIndexResp, MsgSnapshot};
-        assert_eq!(
-            drop_reason(MsgReadIndex, |m| m.term = 0),
-            Some(DropReason::NotLeader)
-        );
+        assert_eq!(drop_reason(MsgReadIndex, |m| m.term = 0), Some(DropReason::NotLeader));
         assert_eq!(drop_reason(MsgReadIndexResp, |_| ()), Some(DropReason::Entries));
         assert_eq!(drop_reason(MsgPropose, |_| ()), Some(DropReason::NotLeader));
         assert_eq!(drop_reason(MsgSnapshot, |_| ()), Some(DropReason::Snapshot));
@@ -385,10 +349,7 @@ mod tests {
                 metadata,
             })
         };
-        assert_eq!(
-            drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 9)),
-            None
-        );
+        assert_eq!(drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 9)), None);
         assert_eq!(
             drop_reason(MsgSnapshot, |m| m.snapshot = snapshot(&[1, 2, 3], 0)),
             Some(DropReason::Snapshot)

@@ -26,13 +26,7 @@ pub(crate) struct WatchTable {
 
 impl WatchTable {
     /// Scans the history and registers the watch atomically, so that no event is missed.
-    pub(crate) fn open(
-        &mut self,
-        request: WatchRequest,
-        store: &Store,
-        at: Position,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(crate) fn open(&mut self, request: WatchRequest, store: &Store, at: Position, effects: &mut Vec<Effect>) {
         let WatchRequest {
             id,
             key,
@@ -73,22 +67,16 @@ impl WatchTable {
         }
     }
 
-    fn push_events(
-        &self,
-        id: WatchId,
-        registered: RegisterOutcome,
-        store: &Store,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn push_events(&self, id: WatchId, registered: RegisterOutcome, store: &Store, effects: &mut Vec<Effect>) {
         match registered {
             RegisterOutcome::Waiting => {}
             RegisterOutcome::FromHistory(events) => {
                 let last = !self.open.is_open(id);
-                effects.extend(events.into_iter().map(|event| Effect::Notify {
-                    watch: id,
-                    event,
-                    last,
-                }));
+                effects.extend(
+                    events
+                        .into_iter()
+                        .map(|event| Effect::Notify { watch: id, event, last }),
+                );
             }
             RegisterOutcome::Cleared { oldest, requested } => {
                 effects.push(Effect::WatchCleared {

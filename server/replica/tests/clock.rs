@@ -2,9 +2,7 @@
 //! clock, so setting it has no effect; a member's own clock may start at any value, and a follower's may
 //! jump.
 
-use berth_replica::{
-    Effect, Input, LeaseQuery, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role,
-};
+use berth_replica::{Effect, Input, LeaseQuery, Limits, Message, Recovered, Replica, ReplicaConfig, RequestId, Role};
 use berth_store::{Caller, Key, Kind, Put, V3Command, V3Write, WatchId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -87,9 +85,7 @@ impl Cluster {
                     self.in_flight.push_back(message);
                 } else if let Effect::Persist(persist) = effect {
                     self.in_flight.extend(persist.send_after);
-                    inputs.push_back(Input::Persisted {
-                        number: persist.number,
-                    });
+                    inputs.push_back(Input::Persisted { number: persist.number });
                 } else if let Effect::Notify { event, .. } = effect {
                     let key = event.node.key.to_string();
                     let event = (event.index, event.action.name(), key, self.true_ms);

@@ -9,8 +9,8 @@
 mod mutate;
 
 use berth_replica::{
-    Effect, Entry, Input, Limits, MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, Message, MessageType, Recovered,
-    Replica, ReplicaConfig, RequestId, Role, decode_entry, decode_message, encode_entry, encode_message,
+    Effect, Entry, Input, Limits, MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, Message, MessageType, Recovered, Replica,
+    ReplicaConfig, RequestId, Role, decode_entry, decode_message, encode_entry, encode_message,
 };
 use berth_store::{Key, Kind, Put, Store, Transaction};
 use mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};

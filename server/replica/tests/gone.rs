@@ -80,17 +80,11 @@ impl Members {
             let status = replica.status();
             status.role == Role::Leader && status.ready && !self.down.contains(&status.id)
         };
-        self.replicas
-            .iter()
-            .find(leads)
-            .map(|replica| replica.status().id)
+        self.replicas.iter().find(leads).map(|replica| replica.status().id)
     }
 
     fn terms(&self) -> Vec<u64> {
-        self.replicas
-            .iter()
-            .map(|replica| replica.status().term)
-            .collect()
+        self.replicas.iter().map(|replica| replica.status().term).collect()
     }
 }
 
@@ -127,12 +121,7 @@ fn live_leader_survives_a_false_down_report_from_one_member() {
     }
     members.advance(2_000);
     assert_eq!((members.leader(), members.terms()), (Some(leader), terms));
-    assert!(
-        members
-            .replicas
-            .iter()
-            .all(|replica| replica.status().leader == leader)
-    );
+    assert!(members.replicas.iter().all(|replica| replica.status().leader == leader));
 }
 
 #[test]

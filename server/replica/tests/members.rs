@@ -1,8 +1,8 @@
 //! Tests of membership change requests: the replies, their timing, and that there is exactly one.
 
 use berth_replica::{
-    Change, ChangeError, Effect, Input, Limits, Member, Membership, Persist, Recovered, Replica,
-    ReplicaConfig, ReplyError, RequestId, Role, SnapshotMeta,
+    Change, ChangeError, Effect, Input, Limits, Member, Membership, Persist, Recovered, Replica, ReplicaConfig,
+    ReplyError, RequestId, Role, SnapshotMeta,
 };
 use berth_store::{Key, Kind, Put, Store, Transaction};
 
@@ -27,9 +27,7 @@ fn step(replica: &mut Replica, input: Input) -> (Vec<Effect>, Vec<Persist>) {
     while let Some(input) = inputs.pop() {
         for effect in replica.step(input, 0) {
             if let Effect::Persist(persist) = effect {
-                inputs.push(Input::Persisted {
-                    number: persist.number,
-                });
+                inputs.push(Input::Persisted { number: persist.number });
                 writes.push(persist);
             } else {
                 effects.push(effect);
@@ -79,23 +77,11 @@ fn change_gets_one_reply_after_it_is_applied() {
         }
     }
     assert_eq!(change_replies(&effects), [(1, Ok(()))]);
-    assert!(
-        effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::MembershipChanged))
-    );
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::MembershipChanged)));
     assert_eq!(leader.pending_requests(), 0);
     assert!(leader.membership().learners.contains(&2) && !leader.membership().is_voter(2));
     let late = step(&mut leader, change(3, Change::Promote { id: 2 })).0;
-    let [
-        (
-            3,
-            Err(ChangeError::NotCaughtUp {
-                id: 2, matched: 0, ..
-            }),
-        ),
-    ] = change_replies(&late)[..]
-    else {
+    let [(3, Err(ChangeError::NotCaughtUp { id: 2, matched: 0, .. }))] = change_replies(&late)[..] else {
         panic!("{late:?}");
     };
     assert_eq!(
@@ -105,10 +91,7 @@ fn change_gets_one_reply_after_it_is_applied() {
     let again = step(&mut leader, change(5, Change::AddLearner(Member::with_id(2)))).0;
     assert_eq!(change_replies(&again), [(5, Err(ChangeError::Removed { id: 2 }))]);
     let last = step(&mut leader, change(6, Change::Remove { id: 1 })).0;
-    assert_eq!(
-        change_replies(&last),
-        [(6, Err(ChangeError::LastVoter { id: 1 }))]
-    );
+    assert_eq!(change_replies(&last), [(6, Err(ChangeError::LastVoter { id: 1 }))]);
 }
 
 #[test]
@@ -157,12 +140,7 @@ fn restart_infers_that_all_changes_but_the_last_are_committed() {
         term: 1,
         ..Default::default()
     }];
-    entries.extend(
-        [first, second]
-            .into_iter()
-            .flatten()
-            .flat_map(|write| write.entries),
-    );
+    entries.extend([first, second].into_iter().flatten().flat_map(|write| write.entries));
     // Use two voters, so that the member cannot elect itself and commit all the entries.
     let recovered = Recovered {
         entries,
@@ -301,8 +279,5 @@ fn learner_joining_a_single_member_gets_a_snapshot_although_none_was_saved() {
         }
         effects.extend(step(&mut leader, Input::Tick).0);
     }
-    assert_eq!(
-        (snapshots, learner.store().digest()),
-        (1, leader.store().digest())
-    );
+    assert_eq!((snapshots, learner.store().digest()), (1, leader.store().digest()));
 }

@@ -5,9 +5,7 @@ use crate::member::Member;
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::world::{SimEvent, World};
-use berth_replica::{
-    Change, ChangeError, ChangeReply, Input, Member as Meta, Membership, RequestId, Role, Status,
-};
+use berth_replica::{Change, ChangeError, ChangeReply, Input, Member as Meta, Membership, RequestId, Role, Status};
 use std::collections::BTreeMap;
 
 /// First request ID for membership changes; client requests use lower IDs.
@@ -104,9 +102,7 @@ impl World {
         let prng = &mut self.admin.prng;
         let draw = prng.below(16);
         match draw {
-            0..5 if ids.len() < MAX_MEMBERS && self.members.len() < MAX_TOTAL_MEMBERS => {
-                Some(self.new_learner())
-            }
+            0..5 if ids.len() < MAX_MEMBERS && self.members.len() < MAX_TOTAL_MEMBERS => Some(self.new_learner()),
             0..8 => Some(Change::Promote {
                 id: prng.pick(&learners)?,
             }),
@@ -167,8 +163,7 @@ impl World {
 
     pub(crate) fn on_change_reply(&mut self, at: usize, reply: &ChangeReply) -> CheckResult {
         let member = self.members[at].id;
-        self.trace
-            .record(self.now, "change answered", &[member, reply.id.0]);
+        self.trace.record(self.now, "change answered", &[member, reply.id.0]);
         self.trace.annotate(|| format!("{:?}", reply.outcome));
         let request = self.admin.pending.remove(&reply.id.0);
         let Some(request) = request.filter(|request| request.member == member) else {
@@ -184,11 +179,9 @@ impl World {
         self.count(coverage_label(&request.change, &reply.outcome));
         if applied == Some(true) {
             self.cover_applied_change(&request.change);
-            require(
-                self.oracle.has_committed(&request.change),
-                Invariant::Answer,
-                || format!("{request:?} was acknowledged but not committed"),
-            )?;
+            require(self.oracle.has_committed(&request.change), Invariant::Answer, || {
+                format!("{request:?} was acknowledged but not committed")
+            })?;
             let promotes = matches!(request.change, Change::Promote { .. } | Change::Replace { .. });
             let enough = request.learner_index * 100 + 100 >= request.leader_index * 90;
             require(!promotes || enough, Invariant::Membership, || {

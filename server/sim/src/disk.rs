@@ -116,12 +116,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn new(
-        segment_bytes: u64,
-        salts: Prng,
-        plant: Option<PlantedBug>,
-        tears_between: bool,
-    ) -> Disk {
+    pub(crate) fn new(segment_bytes: u64, salts: Prng, plant: Option<PlantedBug>, tears_between: bool) -> Disk {
         let mut disk = DiskContent::new(salts);
         disk.tear_at_boundaries = tears_between;
         disk.skipped_syncs = SkippedSyncs {
@@ -311,8 +306,7 @@ impl Disk {
         }
         let recovered = recovered?;
         let corrupted = self.bit_flip.take().is_some();
-        self.model
-            .check_recovery(&recovered, self.segment_bytes, corrupted)?;
+        self.model.check_recovery(&recovered, self.segment_bytes, corrupted)?;
         self.written = self.model.synced.last();
         Ok(recovered)
     }

@@ -27,11 +27,7 @@ impl World {
         match effect {
             Effect::Persist(persist) => self.persist(at, persist),
             Effect::Send(message) => self.send(at, &message),
-            Effect::SendSnapshot {
-                message,
-                index,
-                store,
-            } => self.send_snapshot(at, message, index, &store),
+            Effect::SendSnapshot { message, index, store } => self.send_snapshot(at, message, index, &store),
             Effect::Reply(reply) => self.reply(at, &reply),
             Effect::ReadReady { id } => self.read_ready(at, id),
             Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
@@ -86,9 +82,7 @@ impl World {
             let index = mark.index;
             self.schedule(0, at, SimEvent::SnapshotReported { generation, index });
         }
-        self.members[at]
-            .disk
-            .begin_snapshot(mark.clone(), (*store).clone());
+        self.members[at].disk.begin_snapshot(mark.clone(), (*store).clone());
         let done = SimEvent::SnapshotWritten {
             generation,
             meta: Box::new(mark),
@@ -188,10 +182,7 @@ impl World {
                     self.count("leader ended by a full disk");
                 }
             }
-            DiskError::PowerLoss
-            | DiskError::Wal(_)
-            | DiskError::Snapshot(_)
-            | DiskError::ModelMismatch(_) => {
+            DiskError::PowerLoss | DiskError::Wal(_) | DiskError::Snapshot(_) | DiskError::ModelMismatch(_) => {
                 return require(false, Invariant::Fatal, || {
                     format!("member {}: {error}", self.members[at].id)
                 });
@@ -366,27 +357,21 @@ impl World {
     /// Checks that a reply's event was committed and matches the request.
     fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
         self.count("writes answered");
-        let known = self
-            .oracle
-            .event(event.index)
-            .is_some_and(|known| **known == *event);
+        let known = self.oracle.event(event.index).is_some_and(|known| **known == *event);
         let request = self.workload.request(id.0);
         let value = request.and_then(|request| request.call.value());
         let written = event.node.value.as_deref().and_then(crate::workload::value_of);
         // A refresh keeps the previous value.
-        require(
-            known && (event.refresh || value == written),
-            Invariant::Answer,
-            || format!("{request:?} got the response {event:?}"),
-        )
+        require(known && (event.refresh || value == written), Invariant::Answer, || {
+            format!("{request:?} got the response {event:?}")
+        })
     }
 
     fn complete_request(&mut self, at: usize, id: RequestId, outcome: Outcome) -> CheckResult {
         let was_pending = self.members[at].pending.remove(&id.0);
         self.members[at].leadership_at_proposal.remove(&id.0);
         let first = self.workload.finish(id.0, outcome);
-        self.trace
-            .record(self.now, "answer", &[self.members[at].id, id.0]);
+        self.trace.record(self.now, "answer", &[self.members[at].id, id.0]);
         require(was_pending && first, Invariant::AnsweredOnce, || {
             format!("{id:?} {outcome:?}: {:?}", self.workload.request(id.0))
         })

@@ -212,8 +212,6 @@ impl RandomFault {
 
     /// Parses a fault from its `Debug` name.
     pub fn from_name(name: &str) -> Option<RandomFault> {
-        RandomFault::ALL
-            .into_iter()
-            .find(|rate| format!("{rate:?}") == name)
+        RandomFault::ALL.into_iter().find(|rate| format!("{rate:?}") == name)
     }
 }

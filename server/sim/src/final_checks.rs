@@ -64,10 +64,7 @@ impl World {
 
     pub(crate) fn statuses(&self) -> Vec<Status> {
         let membership = self.oracle.membership();
-        let current = self
-            .members
-            .iter()
-            .filter(|member| membership.contains(member.id));
+        let current = self.members.iter().filter(|member| membership.contains(member.id));
         let replicas = current.filter_map(|member| member.replica.as_ref());
         replicas.map(|replica| replica.status()).collect()
     }
@@ -140,12 +137,7 @@ impl World {
         for request in self.workload.requests() {
             self.check_response(request)?;
         }
-        let groups: Vec<&'static str> = self
-            .workload
-            .requests()
-            .iter()
-            .filter_map(group_outcome)
-            .collect();
+        let groups: Vec<&'static str> = self.workload.requests().iter().filter_map(group_outcome).collect();
         for outcome in groups {
             self.count(outcome);
         }

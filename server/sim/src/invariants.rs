@@ -257,11 +257,9 @@ impl Oracle {
 
     /// Checks an outgoing message: a member votes at most once per term, and sends nothing after its removal.
     pub(crate) fn check_sent(&mut self, message: &Message) -> CheckResult {
-        require(
-            !self.retired.contains(&message.from),
-            Invariant::Membership,
-            || format!("member {} was removed but sends {message:?}", message.from),
-        )?;
+        require(!self.retired.contains(&message.from), Invariant::Membership, || {
+            format!("member {} was removed but sends {message:?}", message.from)
+        })?;
         let kind = message.get_msg_type();
         let candidate = if kind == MessageType::MsgRequestVoteResponse && !message.reject {
             message.to
@@ -270,10 +268,7 @@ impl Oracle {
         } else {
             return Ok(());
         };
-        let vote = *self
-            .votes
-            .entry((message.from, message.term))
-            .or_insert(candidate);
+        let vote = *self.votes.entry((message.from, message.term)).or_insert(candidate);
         require(vote == candidate, Invariant::OneVote, || {
             let (from, term) = (message.from, message.term);
             format!("member {from} voted for {vote} and for {candidate} in term {term}")
@@ -311,8 +306,7 @@ impl Oracle {
         }
         progress.membership_index = step;
         // A joining member's membership is empty until it applies its own addition.
-        let joins = observation.membership.is_empty()
-            && expected.is_none_or(|membership| !membership.contains(member));
+        let joins = observation.membership.is_empty() && expected.is_none_or(|membership| !membership.contains(member));
         require(
             joins || expected == Some(observation.membership),
             Invariant::Membership,
@@ -365,9 +359,8 @@ impl Oracle {
             })?;
         }
         let progress = self.progress.entry(status.id).or_default();
-        let forward = status.term >= progress.term
-            && status.commit >= progress.commit
-            && status.applied >= progress.applied;
+        let forward =
+            status.term >= progress.term && status.commit >= progress.commit && status.applied >= progress.applied;
         require(forward, Invariant::Monotone, || {
             format!("{status:?} after {progress:?}")
         })?;
@@ -390,15 +383,9 @@ impl Oracle {
             return Ok(());
         }
         let snapshot_index = observation.log.snapshot_index();
-        require(
-            snapshot_index <= self.committed(),
-            Invariant::CommittedPrefix,
-            || {
-                format!(
-                    "the snapshot of member {member} at {snapshot_index} is beyond what was ever committed"
-                )
-            },
-        )?;
+        require(snapshot_index <= self.committed(), Invariant::CommittedPrefix, || {
+            format!("the snapshot of member {member} at {snapshot_index} is beyond what was ever committed")
+        })?;
         let first = observation
             .log
             .entries
@@ -415,9 +402,7 @@ impl Oracle {
                 self.compare(member, entry)?;
                 continue;
             }
-            let quorum = self
-                .history
-                .is_quorum(index, |id| is_synced(id, index, entry.term));
+            let quorum = self.history.is_quorum(index, |id| is_synced(id, index, entry.term));
             require(quorum, Invariant::Durable, || {
                 format!(
                     "entry {index} of term {} is committed at member {member}, but not on the disks of a majority",
@@ -432,8 +417,7 @@ impl Oracle {
 
     fn compare(&self, member: u64, entry: &Entry) -> CheckResult {
         let known = self.checkpoint(entry.index);
-        let same =
-            known.is_some_and(|point| point.term == entry.term && point.fingerprint == fingerprint(entry));
+        let same = known.is_some_and(|point| point.term == entry.term && point.fingerprint == fingerprint(entry));
         require(same, Invariant::CommittedPrefix, || {
             format!("member {member} committed another entry {}", entry.index)
         })
@@ -441,11 +425,9 @@ impl Oracle {
 
     /// Records the next entry when it is first seen as committed.
     fn commit(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
-        require(
-            entry.index == self.committed() + 1,
-            Invariant::CommittedPrefix,
-            || format!("entry {} is committed after {}", entry.index, self.committed()),
-        )?;
+        require(entry.index == self.committed() + 1, Invariant::CommittedPrefix, || {
+            format!("entry {} is committed after {}", entry.index, self.committed())
+        })?;
         if let Some(change) = membership_change(entry) {
             self.history.commit(entry.index, change)?;
         } else if !entry.data.is_empty() {
@@ -619,8 +601,6 @@ fn written_value(kind: &Kind) -> Option<u64> {
 fn fingerprint(entry: &Entry) -> u64 {
     let bytes = entry.data.iter().chain(&entry.context);
     bytes.fold(entry.term, |hash, byte| {
-        (hash ^ u64::from(*byte))
-            .wrapping_mul(0x0100_0000_01b3)
-            .rotate_left(5)
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3).rotate_left(5)
     })
 }

@@ -119,9 +119,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Arguments> {
                 let rounds = list.split(',').filter(|round| !round.is_empty());
                 reduction.only_faults = Some(rounds.map(|round| round.parse().ok()).collect::<Option<_>>()?);
             }
-            "--quiet" => reduction
-                .disabled_faults
-                .push(RandomFault::from_name(&args.next()?)?),
+            "--quiet" => reduction.disabled_faults.push(RandomFault::from_name(&args.next()?)?),
             "--thin" => reduction.request_stride = args.next()?.parse().ok()?,
             "--no-watches" => reduction.no_watches = true,
             _ => return None,
@@ -203,10 +201,7 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
 /// Prints the violation and the command that reproduces it.
 fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     let Some(failure) = &outcome.failure else { return };
-    println!(
-        "seed {} with {} members: {failure}",
-        options.seed, options.members
-    );
+    println!("seed {} with {} members: {failure}", options.seed, options.members);
     println!("again: {}", options.command());
     let shrunk = (!arguments.no_shrink && !arguments.keep_going).then(|| shrink(options, outcome));
     if let Some((shrunk, failure)) = shrunk.flatten() {

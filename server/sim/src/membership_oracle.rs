@@ -47,9 +47,7 @@ impl MembershipHistory {
     pub(crate) fn is_quorum(&self, index: u64, has_entry: impl Fn(u64) -> bool) -> bool {
         let before = self.steps.partition_point(|(at, _)| *at < index);
         let in_force = &self.steps[before.saturating_sub(2)..before];
-        in_force
-            .iter()
-            .any(|(_, membership)| membership.is_quorum(&has_entry))
+        in_force.iter().any(|(_, membership)| membership.is_quorum(&has_entry))
     }
 
     /// Applies a committed membership change; `None` leaves joint consensus.
@@ -74,17 +72,13 @@ impl MembershipHistory {
             Some(Change::Replace { old, new }) => {
                 membership.outgoing = membership.voters.clone();
                 membership.auto_leave = true;
-                membership.voters.remove(old)
-                    && membership.learners.remove(new)
-                    && membership.voters.insert(*new)
+                membership.voters.remove(old) && membership.learners.remove(new) && membership.voters.insert(*new)
             }
             Some(Change::Update(member)) => membership.members.insert(member.id, member.clone()).is_some(),
         };
-        require(
-            legal && (change.is_none() || !joint),
-            Invariant::Membership,
-            || format!("{change:?} is committed at {index} after {:?}", self.newest()),
-        )?;
+        require(legal && (change.is_none() || !joint), Invariant::Membership, || {
+            format!("{change:?} is committed at {index} after {:?}", self.newest())
+        })?;
         let removed: Vec<u64> = membership
             .members
             .keys()
@@ -109,21 +103,13 @@ mod tests {
     #[test]
     fn replacement_uses_joint_consensus_and_ids_are_not_reused() {
         let mut history = MembershipHistory::new(&[1, 2, 3]);
-        history
-            .commit(5, Some(Change::AddLearner(Member::with_id(4))))
-            .unwrap();
-        history
-            .commit(6, Some(Change::Replace { old: 1, new: 4 }))
-            .unwrap();
+        history.commit(5, Some(Change::AddLearner(Member::with_id(4)))).unwrap();
+        history.commit(6, Some(Change::Replace { old: 1, new: 4 })).unwrap();
         history.commit(8, None).unwrap();
         assert!(history.at(7).unwrap().1.is_joint());
         assert!(history.is_quorum(9, |id| id != 2));
         assert!(!history.is_quorum(9, |id| id > 3));
         assert!(history.newest().unwrap().removed.contains(&1));
-        assert!(
-            history
-                .commit(9, Some(Change::AddLearner(Member::with_id(1))))
-                .is_err()
-        );
+        assert!(history.commit(9, Some(Change::AddLearner(Member::with_id(1)))).is_err());
     }
 }

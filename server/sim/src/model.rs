@@ -46,9 +46,7 @@ impl LogState {
     }
 
     pub(crate) fn last(&self) -> u64 {
-        self.entries
-            .back()
-            .map_or(self.snapshot_index(), |entry| entry.index)
+        self.entries.back().map_or(self.snapshot_index(), |entry| entry.index)
     }
 
     pub(crate) fn entry(&self, index: u64) -> Option<&Entry> {
@@ -86,9 +84,7 @@ impl LogState {
         let fell_back = first > index + 1 && recovered.first().is_some_and(|entry| entry.index < first);
         let fits = fell_back || meta.is_none_or(|meta| self.matches_snapshot(meta));
         let expected = self.entries.iter().filter(|entry| fits && entry.index > index);
-        let recovered = recovered
-            .iter()
-            .skip_while(|entry| fell_back && entry.index < first);
+        let recovered = recovered.iter().skip_while(|entry| fell_back && entry.index < first);
         expected.eq(recovered)
     }
 }
@@ -185,25 +181,15 @@ impl Model {
         let Some(state) = possible.first().cloned() else {
             return broken("entries or hard state are lost, or are not what was written");
         };
-        self.ambiguous_hard_states = possible
-            .into_iter()
-            .skip(1)
-            .map(|state| state.hard_state)
-            .collect();
-        self.ambiguous_hard_states
-            .retain(|other| *other != state.hard_state);
+        self.ambiguous_hard_states = possible.into_iter().skip(1).map(|state| state.hard_state).collect();
+        self.ambiguous_hard_states.retain(|other| *other != state.hard_state);
         self.ambiguous_hard_states.dedup();
         self.adopt(state, recovered);
         Ok(())
     }
 
     /// All states, built from `state` plus a prefix of the unsynced writes, that match the recovered state.
-    fn matching_states(
-        &self,
-        mut state: LogState,
-        recovered: &Recovered,
-        segment_bytes: u64,
-    ) -> Vec<LogState> {
+    fn matching_states(&self, mut state: LogState, recovered: &Recovered, segment_bytes: u64) -> Vec<LogState> {
         let mut possible = Vec::new();
         if matches(&state, recovered) {
             possible.push(state.clone());
@@ -281,12 +267,7 @@ fn matches(state: &LogState, recovered: &Recovered) -> bool {
 
 /// Whether the recovered state matches a prefix of a write that exceeds a segment and so was split into
 /// batches: term and vote first, commit index last.
-fn matches_partial_write(
-    state: &mut LogState,
-    write: &Write,
-    recovered: &Recovered,
-    segment_bytes: u64,
-) -> bool {
+fn matches_partial_write(state: &mut LogState, write: &Write, recovered: &Recovered, segment_bytes: u64) -> bool {
     let sizes = write
         .entries
         .iter()

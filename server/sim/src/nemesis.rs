@@ -179,12 +179,9 @@ impl World {
                 self.members[at].crash_countdown = Some(self.fault_prng.below(MAX_EFFECTS_BEFORE_CRASH))
             }
             Fault::PowerCut => self.power_cut(),
-            Fault::Partition
-            | Fault::OneWay
-            | Fault::IsolateLeader
-            | Fault::Storm
-            | Fault::Ring
-            | Fault::Clog => self.inject_network_fault(fault),
+            Fault::Partition | Fault::OneWay | Fault::IsolateLeader | Fault::Storm | Fault::Ring | Fault::Clog => {
+                self.inject_network_fault(fault)
+            }
             Fault::DiskError | Fault::FullDisk | Fault::Rot => self.inject_disk_fault(at, fault),
             Fault::HandOver => {
                 self.count("leadership handed on");
@@ -249,18 +246,12 @@ impl World {
                     let status = member.replica.as_ref().map(|replica| replica.status());
                     status.is_some_and(|status| status.role == Role::Leader)
                 });
-                split(
-                    &ids,
-                    &leader.map(|member| member.id).into_iter().collect::<Vec<_>>(),
-                )
+                split(&ids, &leader.map(|member| member.id).into_iter().collect::<Vec<_>>())
             }
             Fault::OneWay => {
                 let pairs = ids.iter().flat_map(|a| ids.iter().map(move |b| (*a, *b)));
                 let pairs: Vec<(u64, u64)> = pairs.filter(|(a, b)| a != b).collect();
-                pairs
-                    .into_iter()
-                    .filter(|_| self.fault_prng.below(3) == 0)
-                    .collect()
+                pairs.into_iter().filter(|_| self.fault_prng.below(3) == 0).collect()
             }
             Fault::Partition => {
                 let side: Vec<u64> = ids.iter().copied().filter(|_| self.fault_prng.coin()).collect();

@@ -206,8 +206,7 @@ impl PlantedBug {
 
     /// Whether a violation of `invariant` counts as detecting this bug.
     pub fn is_detected_by(self, invariant: Invariant) -> bool {
-        self.expected_invariant()
-            .is_none_or(|expected| expected == invariant)
+        self.expected_invariant().is_none_or(|expected| expected == invariant)
     }
 
     /// Parses a bug from its `Debug` name.

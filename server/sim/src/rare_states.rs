@@ -52,14 +52,12 @@ impl World {
     }
 
     pub(crate) fn is_leader(&self, at: usize) -> bool {
-        self.status_at(at)
-            .is_some_and(|status| status.role == Role::Leader)
+        self.status_at(at).is_some_and(|status| status.role == Role::Leader)
     }
 
     /// The term and the leader that a member knows of.
     pub(crate) fn term_and_leader(&self, at: usize) -> (u64, u64) {
-        self.status_at(at)
-            .map_or((0, 0), |status| (status.term, status.leader))
+        self.status_at(at).map_or((0, 0), |status| (status.term, status.leader))
     }
 
     pub(crate) fn cover_start(&mut self, churn: bool) {

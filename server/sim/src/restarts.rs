@@ -57,8 +57,8 @@ impl World {
             seed: self.seed,
             limits: self.limits.clone(),
         };
-        let replica = Replica::new(config, recovered)
-            .map_err(|error| broken(format!("member {}: {error}", member.id)))?;
+        let replica =
+            Replica::new(config, recovered).map_err(|error| broken(format!("member {}: {error}", member.id)))?;
         self.oracle.started(&replica.status())?;
         member.log = member.disk.synced().clone();
         member.clock = Clock::random(&mut self.clock_prng, self.faults.drift_ppm, self.now);

@@ -276,11 +276,7 @@ impl DiskContent {
                 step.apply(&mut self.durable);
             }
         }
-        let paths: BTreeMap<u64, &Path> = self
-            .names
-            .iter()
-            .map(|(path, file)| (*file, path.as_path()))
-            .collect();
+        let paths: BTreeMap<u64, &Path> = self.names.iter().map(|(path, file)| (*file, path.as_path())).collect();
         for (file, content) in &mut self.files {
             for change in std::mem::take(&mut content.unsynced) {
                 let torn = content.apply_surviving(&change, mode, crash_point, prng, self.tear_at_boundaries);
@@ -298,8 +294,7 @@ impl DiskContent {
         }
         self.names.clone_from(&self.durable);
         let names = &self.names;
-        self.files
-            .retain(|file, _| names.values().any(|named| named == file));
+        self.files.retain(|file, _| names.values().any(|named| named == file));
     }
 
     /// Picks the sequence number of a random unsynced operation.
@@ -372,9 +367,7 @@ impl Content {
         match mode {
             CrashMode::KeepAll => self.write_durable(change.offset, &change.bytes),
             CrashMode::LoseAll => {}
-            CrashMode::KeepPrefix if change.order < crash_point => {
-                self.write_durable(change.offset, &change.bytes)
-            }
+            CrashMode::KeepPrefix if change.order < crash_point => self.write_durable(change.offset, &change.bytes),
             CrashMode::KeepPrefix if change.order == crash_point => {
                 let kept = prng.below(change.bytes.len() as u64 + 1);
                 let mut kept = usize::try_from(kept).unwrap_or(0);
@@ -546,10 +539,7 @@ mod tests {
 
     #[test]
     fn crash_loses_only_unsynced_data() {
-        assert_eq!(
-            read_after_crash(&half_written(), CrashMode::LoseAll, 1),
-            [1; 2_000]
-        );
+        assert_eq!(read_after_crash(&half_written(), CrashMode::LoseAll, 1), [1; 2_000]);
         assert_eq!(
             read_after_crash(&half_written(), CrashMode::KeepAll, 1)[100..1_600],
             [2; 1_500]
@@ -557,9 +547,7 @@ mod tests {
         for seed in 0..50 {
             let torn = read_after_crash(&half_written(), CrashMode::KeepPrefix, seed);
             let end = torn.iter().rposition(|byte| *byte == 2).map_or(100, |at| at + 1);
-            assert!(
-                torn[100..end].iter().all(|byte| *byte == 2) && torn[end..].iter().all(|byte| *byte == 1)
-            );
+            assert!(torn[100..end].iter().all(|byte| *byte == 2) && torn[end..].iter().all(|byte| *byte == 1));
             let sectors = read_after_crash(&half_written(), CrashMode::KeepRandomSectors, seed);
             for sector in [100..512, 512..1_024, 1_024..1_536, 1_536..1_600] {
                 let first = sectors[sector.start];

@@ -9,13 +9,7 @@ use berth_replica::{Input, Message, Role, SnapshotMeta};
 use berth_store::{Kind, Store};
 
 impl World {
-    pub(crate) fn send_snapshot(
-        &mut self,
-        at: usize,
-        message: Message,
-        index: u64,
-        store: &Store,
-    ) -> CheckResult {
+    pub(crate) fn send_snapshot(&mut self, at: usize, message: Message, index: u64, store: &Store) -> CheckResult {
         let (from, to) = (self.members[at].id, message.to);
         let generation = self.members[at].generation;
         let position = (message.term, index);
@@ -108,11 +102,7 @@ impl World {
     ) -> CheckResult {
         let (term, index) = position;
         let sender = &self.members[at];
-        let Some(replica) = sender
-            .replica
-            .as_ref()
-            .filter(|_| sender.generation == generation)
-        else {
+        let Some(replica) = sender.replica.as_ref().filter(|_| sender.generation == generation) else {
             return Ok(());
         };
         if sender.snapshot_transfers.get(&to) != Some(&self.now) {
@@ -120,8 +110,7 @@ impl World {
             return Ok(());
         }
         let status = replica.status();
-        let still_leader =
-            status.role == Role::Leader && status.term == term && replica.membership().contains(to);
+        let still_leader = status.role == Role::Leader && status.term == term && replica.membership().contains(to);
         let receiver = self.members.iter().find(|member| member.id == to);
         let (Some(first), Some(receiver), true) = (sender.log.entries.front(), receiver, still_leader) else {
             return Ok(());

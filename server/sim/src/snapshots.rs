@@ -72,8 +72,7 @@ impl SnapshotFiles {
         let temp_path = path.with_extension("tmp");
         self.files.remove(&temp_path)?;
         let file = self.files.create(&temp_path)?;
-        self.files
-            .write(&file, &temp_path, &placeholder_bytes(self.next), 0)?;
+        self.files.write(&file, &temp_path, &placeholder_bytes(self.next), 0)?;
         self.files.sync_all(&file, &temp_path)?;
         self.files.rename(&temp_path, &path)?;
         self.files.sync_dir(Path::new(DIR))?;
@@ -150,10 +149,7 @@ fn snapshot_path(position: Position) -> PathBuf {
 /// The contents of a placeholder snapshot file, all derived from its number.
 fn placeholder_bytes(number: u64) -> Vec<u8> {
     let values = (0..).map(|at| if at == 0 { number } else { mix64(number ^ at << 32) });
-    values
-        .flat_map(u64::to_le_bytes)
-        .take(SNAPSHOT_FILE_BYTES)
-        .collect()
+    values.flat_map(u64::to_le_bytes).take(SNAPSHOT_FILE_BYTES).collect()
 }
 
 /// Encodes the store as snapshot chunks and restores it.

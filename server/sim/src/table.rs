@@ -28,10 +28,7 @@ impl Coverage {
         let faults = Fault::all().map(Fault::label);
         let named: Vec<&str> = faults.chain(RARE_STATES).collect();
         let others = self.counts.keys().copied().filter(|label| !named.contains(label));
-        let mut lines = vec![format!(
-            "{:<48} {:>7} {:>7} {:>9}",
-            "reached", "seeds", "%", "times"
-        )];
+        let mut lines = vec![format!("{:<48} {:>7} {:>7} {:>9}", "reached", "seeds", "%", "times")];
         for label in named.iter().copied().chain(others) {
             let (seeds, times) = self.counts.get(label).copied().unwrap_or_default();
             let tenths = seeds * 1_000 / self.total_seeds.max(1);

@@ -98,9 +98,7 @@ impl World {
             return;
         }
         self.schedule_targeted_faults();
-        let up: Vec<usize> = (0..self.members.len())
-            .filter(|at| self.members[*at].is_up())
-            .collect();
+        let up: Vec<usize> = (0..self.members.len()).filter(|at| self.members[*at].is_up()).collect();
         if let Some(at) = self.targeted_faults.prng.pick(&up)
             && self.should_inject(TargetedFault::Clock)
         {
@@ -128,14 +126,11 @@ impl World {
             return;
         };
         let leader = self.members[leader].id;
-        let target = self.members.iter().position(|member| {
-            self.network.blocks(leader, member.id) && !self.network.blocks(member.id, leader)
-        });
-        let enabled = !self.faults_stopped
-            && self
-                .targeted_faults
-                .enabled
-                .contains(&TargetedFault::OneWayWrites);
+        let target = self
+            .members
+            .iter()
+            .position(|member| self.network.blocks(leader, member.id) && !self.network.blocks(member.id, leader));
+        let enabled = !self.faults_stopped && self.targeted_faults.enabled.contains(&TargetedFault::OneWayWrites);
         let Some(at) = target.filter(|_| enabled) else {
             return;
         };
@@ -167,22 +162,19 @@ impl World {
     /// Trigger: a local snapshot is about to be saved.
     pub(crate) fn inject_on_snapshot_save(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Saving) {
-            self.members[at].crash_countdown =
-                Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
+            self.members[at].crash_countdown = Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
         }
     }
 
     /// Trigger: a member has applied a membership change.
     pub(crate) fn inject_on_membership_change(&mut self, at: usize) {
         let replica = self.members[at].replica.as_ref();
-        if !replica.is_some_and(|replica| replica.membership().is_joint())
-            || !self.should_inject(TargetedFault::Joint)
+        if !replica.is_some_and(|replica| replica.membership().is_joint()) || !self.should_inject(TargetedFault::Joint)
         {
             return;
         }
         if self.targeted_faults.prng.coin() {
-            self.members[at].crash_countdown =
-                Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
+            self.members[at].crash_countdown = Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
         } else {
             self.inject_network_fault(Fault::Partition);
         }

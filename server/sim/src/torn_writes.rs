@@ -36,9 +36,7 @@ pub(crate) fn sectors_label(path: Option<&Path>) -> &'static str {
 
 fn read_u32(bytes: &[u8], at: usize) -> usize {
     let field = bytes.get(at..at + 4).and_then(|field| field.first_chunk());
-    field.map_or(0, |field| {
-        usize::try_from(u32::from_le_bytes(*field)).unwrap_or(0)
-    })
+    field.map_or(0, |field| usize::try_from(u32::from_le_bytes(*field)).unwrap_or(0))
 }
 
 /// The end of the last complete record within the first `kept` bytes of a batch, or `kept` if there is none.

@@ -66,9 +66,7 @@ mod tests {
     fn hash_depends_on_order_and_lines_are_optional() {
         let run = |readable, notes: &[(u64, &str)]| {
             let mut trace = Trace::new(readable);
-            notes
-                .iter()
-                .for_each(|(at, what)| trace.record(*at, what, &[1, 2]));
+            notes.iter().for_each(|(at, what)| trace.record(*at, what, &[1, 2]));
             (trace.hash(), trace.into_lines().len())
         };
         let forth = run(true, &[(1, "a"), (2, "b")]);

@@ -161,9 +161,7 @@ impl World {
                     call: Call::Swap(expected, value),
                     ..
                 } => V3Write::Txn(swap(key, expected, value)),
-                RecordedCall { call: Call::Get, .. }
-                    if self.plant == Some(PlantedBug::V3ReadWithoutQuorum) =>
-                {
+                RecordedCall { call: Call::Get, .. } if self.plant == Some(PlantedBug::V3ReadWithoutQuorum) => {
                     self.handle_v3_reply(at, &Effect::ReadReady { id });
                     return Ok(());
                 }
@@ -211,8 +209,7 @@ impl World {
         match (op, reply) {
             (ClientOp::Key(index), None) => {
                 let found = keyspace.get(&encode_u64(clients.record.calls[index].key));
-                let result =
-                    CallOutcome::Found(keyspace.revision(), found.map(|version| cell(&version.message())));
+                let result = CallOutcome::Found(keyspace.revision(), found.map(|version| cell(&version.message())));
                 clients.record_result(index, result, now);
             }
             (ClientOp::Key(index), Some(Ok(applied))) => {
@@ -248,10 +245,7 @@ impl World {
             .get(&at)
             .map(|watcher| (watcher.generation, watcher.next));
         if before.is_none_or(|(generation, _)| generation != member.generation) {
-            let (mut watches, next) = (
-                Watches::new(Arc::clone(keyspace)),
-                before.map_or(1, |(_, next)| next),
-            );
+            let (mut watches, next) = (Watches::new(Arc::clone(keyspace)), before.map_or(1, |(_, next)| next));
             let slot = watches.open(watch_all_keys(next), ());
             clients.watchers.insert(
                 at,
@@ -277,10 +271,7 @@ impl World {
         if watcher.next > keyspace.revision() || !self.faults_stopped && clients.prng.below(8) > 0 {
             return;
         }
-        match watcher
-            .watches
-            .next_batch(watcher.slot, clients.prng.below(3_000))
-        {
+        match watcher.watches.next_batch(watcher.slot, clients.prng.below(3_000)) {
             Ok(mut batch) => {
                 if self.plant == Some(PlantedBug::V3RevisionDivided) {
                     batch.changes = batch.changes.iter().take(3).cloned().collect();
@@ -288,17 +279,14 @@ impl World {
                     batch.through = keyspace.revision();
                 }
                 let from = std::mem::replace(&mut watcher.next, batch.through + 1);
-                clients.record.watch_responses.push(watch_observation(
-                    self.now,
-                    from,
-                    batch.through,
-                    &batch.changes,
-                ));
+                clients
+                    .record
+                    .watch_responses
+                    .push(watch_observation(self.now, from, batch.through, &batch.changes));
             }
             Err(WatchCompacted(compacted)) => {
                 watcher.watches.close(watcher.slot);
-                (watcher.slot, watcher.next) =
-                    (watcher.watches.open(watch_all_keys(compacted), ()), compacted);
+                (watcher.slot, watcher.next) = (watcher.watches.open(watch_all_keys(compacted), ()), compacted);
                 self.count("v3 watches overtaken");
             }
         }
@@ -311,8 +299,7 @@ impl World {
         };
         let committed = std::mem::take(&mut self.oracle.v3_changes);
         for (at, changes) in committed.iter().filter(|(_, changes)| !changes.is_empty()) {
-            let revisions =
-                [&changes[0], &changes[changes.len() - 1]].map(|change| change.version.mod_revision());
+            let revisions = [&changes[0], &changes[changes.len() - 1]].map(|change| change.version.mod_revision());
             clients
                 .record
                 .watch_responses
@@ -362,11 +349,7 @@ fn watch_all_keys(start: i64) -> WatchSpec {
 fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
     let is_leased = key & LEASED != 0;
     let write = |each| -> RequestOp {
-        let lease = if is_leased {
-            (key & !LEASED).cast_signed()
-        } else {
-            0
-        };
+        let lease = if is_leased { (key & !LEASED).cast_signed() } else { 0 };
         match value {
             Some(value) => PutRequest {
                 key: encode_u64(each),

@@ -94,13 +94,7 @@ impl WatchTracker {
         Ok(())
     }
 
-    pub(crate) fn notified(
-        &mut self,
-        id: WatchId,
-        event: &Event,
-        last: bool,
-        oracle: &Oracle,
-    ) -> CheckResult {
+    pub(crate) fn notified(&mut self, id: WatchId, event: &Event, last: bool, oracle: &Oracle) -> CheckResult {
         let Some(watch) = self.open.get_mut(&id) else {
             return require(false, Invariant::Watch, || {
                 format!("{id:?} is closed but received event {}", event.index)
@@ -127,20 +121,12 @@ impl WatchTracker {
 
     /// Checks a watch that was closed because `requested` is no longer in the history; all earlier events
     /// must have been delivered.
-    pub(crate) fn cleared(
-        &mut self,
-        id: WatchId,
-        oldest: u64,
-        requested: u64,
-        oracle: &Oracle,
-    ) -> CheckResult {
+    pub(crate) fn cleared(&mut self, id: WatchId, oldest: u64, requested: u64, oracle: &Oracle) -> CheckResult {
         let watch = self.open.remove(&id);
         require(watch.is_some() && requested < oldest, Invariant::Watch, || {
             format!("{id:?} is cleared: asked for {requested}, oldest is {oldest}")
         })?;
-        watch.map_or(Ok(()), |watch| {
-            watch.check_no_missed_events(id, requested, oracle)
-        })
+        watch.map_or(Ok(()), |watch| watch.check_no_missed_events(id, requested, oracle))
     }
 
     /// Checks that at quiescence each of a member's open watches has received all events up to the member's index.

@@ -275,10 +275,7 @@ impl ClientCall {
         match self {
             ClientCall::Call(_, ttl) => *ttl,
             ClientCall::Group { ttl, .. } => Some(*ttl),
-            ClientCall::InOrder(_)
-            | ClientCall::RemoveAll
-            | ClientCall::RenewGroup
-            | ClientCall::DeleteGroup => None,
+            ClientCall::InOrder(_) | ClientCall::RemoveAll | ClientCall::RenewGroup | ClientCall::DeleteGroup => None,
         }
     }
 
@@ -428,9 +425,7 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
                 },
                 None => {
                     if call != Call::Read {
-                        let first = unknown_deletes
-                            .entry(request.key.clone())
-                            .or_insert(request.invoke);
+                        let first = unknown_deletes.entry(request.key.clone()).or_insert(request.invoke);
                         *first = request.invoke.min(*first);
                     }
                     continue;
@@ -521,10 +516,7 @@ mod tests {
     fn a_request_is_finished_once() {
         let mut workload = Workload::new(1);
         let id = workload.probe(1, 0);
-        let cell = RegisterValue {
-            value: 1,
-            modified: 1,
-        };
+        let cell = RegisterValue { value: 1, modified: 1 };
         assert!(workload.finish(id, Outcome::Completed(5, CallResult::Found(cell))));
         assert!(!workload.finish(id, Outcome::Unknown));
         assert!(!workload.finish(id + 1, Outcome::Unknown));

@@ -290,15 +290,9 @@ impl World {
                 break;
             };
             self.now = next.at;
-            let over = self
-                .reduction
-                .until
-                .is_some_and(|until| self.trace.events() >= until);
+            let over = self.reduction.until.is_some_and(|until| self.trace.events() >= until);
             require(!over, Invariant::Stopped, || "stopped as requested".to_owned())?;
-            let resumes = self
-                .members
-                .get(next.member)
-                .map_or(0, |member| member.paused_until);
+            let resumes = self.members.get(next.member).map_or(0, |member| member.paused_until);
             let own = !matches!(
                 next.event,
                 SimEvent::Admin
@@ -451,11 +445,8 @@ impl World {
         };
         let kind = u64::from(message.msg_type.unsigned_abs());
         let (id, from) = (self.members[at].id, message.from);
-        self.trace.record(
-            self.now,
-            "message",
-            &[id, from, kind, message.term, message.index],
-        );
+        self.trace
+            .record(self.now, "message", &[id, from, kind, message.term, message.index]);
         if !self.members[at].is_up() {
             self.report_unreachable(from, id);
             return Ok(());

@@ -98,10 +98,7 @@ fn check_each(all: impl Iterator<Item = Options>, coverage: &mut BTreeMap<&'stat
 
 fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
     for label in all {
-        assert!(
-            coverage.contains_key(label),
-            "never exercised: {label} in {coverage:?}"
-        );
+        assert!(coverage.contains_key(label), "never exercised: {label} in {coverage:?}");
     }
     assert!(!coverage.contains_key("keys undecided"), "{coverage:?}");
 }
@@ -217,9 +214,7 @@ fn regressions() {
         ..options(seed, members, churn)
     };
     let fixed = REGRESSIONS.iter().map(|(seed, members)| (*seed, *members, false));
-    let churning = CHURN_REGRESSIONS
-        .iter()
-        .map(|(seed, members)| (*seed, *members, true));
+    let churning = CHURN_REGRESSIONS.iter().map(|(seed, members)| (*seed, *members, true));
     check_each(fixed.chain(churning).map(as_recorded), &mut BTreeMap::new());
     let targeted = TARGETED_FAULT_REGRESSIONS.iter();
     let targeted = targeted.map(|(seed, members)| Options {
@@ -239,11 +234,7 @@ fn v3_clients() {
     let mut coverage = BTreeMap::new();
     let all = (0..seeds(V3_SEEDS)).map(|seed| Options {
         v3: true,
-        ..options(
-            seed,
-            [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()],
-            seed % 8 == 2,
-        )
+        ..options(seed, [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()], seed % 8 == 2)
     });
     check_each(all, &mut coverage);
     let all = [
@@ -329,15 +320,11 @@ fn every_planted_bug_is_detected_and_every_invariant_detects_one() {
 
 #[test]
 fn failure_shrinks_to_a_command_that_reproduces_it() {
-    let (options, outcome) =
-        find_detecting_seed(PlantedBug::HardStateNotWritten).expect("the bug is detected");
+    let (options, outcome) = find_detecting_seed(PlantedBug::HardStateNotWritten).expect("the bug is detected");
     let (small, failure): (Options, Failure) = shrink(&options, &outcome).expect("it failed");
     let whole = outcome.failure.expect("it failed");
     assert_eq!(failure.invariant, whole.invariant);
-    assert!(
-        failure.event < whole.event,
-        "{failure} is no smaller than {whole}"
-    );
+    assert!(failure.event < whole.event, "{failure} is no smaller than {whole}");
     assert!(small.command().contains("--load-us") && small.command().contains("--plant HardStateNotWritten"));
     let again = run(&small).failure.expect("it fails again");
     assert_eq!(

@@ -61,10 +61,7 @@ impl Applied {
 
     /// The nodes as they were just before the event with this index, if it removed more than one node.
     pub(crate) fn before(&self, index: u64) -> Option<&Tree> {
-        self.removals
-            .iter()
-            .find(|(at, _)| *at == index)
-            .map(|(_, tree)| tree)
+        self.removals.iter().find(|(at, _)| *at == index).map(|(_, tree)| tree)
     }
 }
 
@@ -215,8 +212,7 @@ impl Store {
     pub(crate) fn put_node(&mut self, key: &Key, node: Node) {
         let (deadline, lease) = (node.deadline, node.lease);
         let old = self.tree.insert(key, node);
-        self.deadlines
-            .cancel(old.as_ref().and_then(|old| old.deadline), key);
+        self.deadlines.cancel(old.as_ref().and_then(|old| old.deadline), key);
         self.deadlines.add(deadline, key);
         self.leases.reattach(key, old.and_then(|old| old.lease), lease);
         self.leases.renew(key, deadline);
@@ -240,10 +236,9 @@ impl Store {
 
     /// The expiry deadline of a write with its own TTL instead of a lease.
     pub(crate) fn deadline(&self, put: &Put) -> Option<u64> {
-        put.ttl.filter(|_| put.lease.is_none()).map(|seconds| {
-            self.cluster_ms
-                .saturating_add(seconds.min(MAX_TTL_SECONDS) * 1000)
-        })
+        put.ttl
+            .filter(|_| put.lease.is_none())
+            .map(|seconds| self.cluster_ms.saturating_add(seconds.min(MAX_TTL_SECONDS) * 1000))
     }
 
     pub(crate) fn reject<T>(&self, code: u16, cause: impl fmt::Display) -> Result<T, StoreError> {

@@ -16,8 +16,8 @@ use std::sync::Arc;
 pub use authorization::{Caller, CallerPermissions};
 pub use change::{AuthChange, AuthOutcome};
 pub(crate) use codec::{
-    TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_change, read_role, read_user, role_record,
-    user_record, write_change,
+    TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_change, read_role, read_user, role_record, user_record,
+    write_change,
 };
 pub use v3::{NO_PASSWORD, UserChange};
 
@@ -121,9 +121,7 @@ impl User {
 
     fn bytes(&self) -> usize {
         let roles = self.roles.iter().flatten();
-        accounted_size(&self.name)
-            + accounted_size(&self.hash)
-            + roles.map(|role| accounted_size(role)).sum::<usize>()
+        accounted_size(&self.name) + accounted_size(&self.hash) + roles.map(|role| accounted_size(role)).sum::<usize>()
     }
 
     fn digest(&self) -> u64 {
@@ -195,8 +193,7 @@ fn mix_list(hash: u64, list: Option<&[String]>) -> u64 {
         return mix(hash, 0);
     };
     let hash = mix(hash, 1 + list.len() as u64);
-    list.iter()
-        .fold(hash, |hash, text| mix_bytes(hash, text.as_bytes()))
+    list.iter().fold(hash, |hash, text| mix_bytes(hash, text.as_bytes()))
 }
 
 impl Auth {
@@ -268,10 +265,7 @@ impl Auth {
         if self.is_untouched() {
             return hash;
         }
-        mix(
-            mix(hash, self.hash),
-            1 + u64::from(self.enabled) + 2 * self.revision,
-        )
+        mix(mix(hash, self.hash), 1 + u64::from(self.enabled) + 2 * self.revision)
     }
 
     /// Enables authentication. As in etcd, creates the guest role with access to all v2 keys unless it

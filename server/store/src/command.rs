@@ -187,9 +187,7 @@ impl Kind {
         }
         let bytes = |put: &Put| {
             let ends = put.key.ancestor_ends().chain([put.key.as_bytes().len()]);
-            ends.map(|end| end + crate::pages::NODE_OVERHEAD_BYTES)
-                .sum::<usize>()
-                + put.value.len()
+            ends.map(|end| end + crate::pages::NODE_OVERHEAD_BYTES).sum::<usize>() + put.value.len()
         };
         self.puts().map(bytes).sum::<usize>() + self.compared_bytes()
     }

@@ -133,14 +133,7 @@ impl StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}: {} ({}) [{}]",
-            self.code,
-            self.message(),
-            self.cause,
-            self.index
-        )
+        write!(f, "{}: {} ({}) [{}]", self.code, self.message(), self.cause, self.index)
     }
 }
 

@@ -121,11 +121,9 @@ impl Event {
         match self.action {
             Action::Create => true,
             Action::Set => self.prev.is_none(),
-            Action::Update
-            | Action::CompareAndSwap
-            | Action::Delete
-            | Action::CompareAndDelete
-            | Action::Expire => false,
+            Action::Update | Action::CompareAndSwap | Action::Delete | Action::CompareAndDelete | Action::Expire => {
+                false
+            }
         }
     }
 
@@ -179,9 +177,7 @@ mod tests {
     #[test]
     fn seconds_are_rounded_up() {
         let of = |deadline| remaining_seconds(deadline, 10_000);
-        let shown: Vec<i64> = [7_999, 8_000, 9_001, 10_000, 10_001, 11_000, 11_001]
-            .map(of)
-            .into();
+        let shown: Vec<i64> = [7_999, 8_000, 9_001, 10_000, 10_001, 11_000, 11_001].map(of).into();
         assert_eq!(shown, [-2, -2, 0, 0, 1, 1, 2]);
         assert_eq!(remaining_seconds(u64::MAX, 0), 18_446_744_073_709_552);
     }

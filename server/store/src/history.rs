@@ -49,12 +49,7 @@ impl History {
             None => mix(self.hash, 0),
         };
         if self.slots.len() == HISTORY_EVENTS {
-            self.bytes -= self
-                .slots
-                .pop_front()
-                .flatten()
-                .as_deref()
-                .map_or(0, retained_bytes);
+            self.bytes -= self.slots.pop_front().flatten().as_deref().map_or(0, retained_bytes);
         }
         self.bytes += event.as_deref().map_or(0, retained_bytes);
         self.slots.push_back(event);

@@ -237,11 +237,7 @@ mod tests {
     #[test]
     fn non_canonical_keys_are_rejected() {
         for path in ["", "a", "/a/", "//", "/a//b", "/.", "/a/../b"] {
-            assert_eq!(
-                Key::canonical(path.as_bytes()),
-                Err(KeyError::NotCanonical),
-                "{path}"
-            );
+            assert_eq!(Key::canonical(path.as_bytes()), Err(KeyError::NotCanonical), "{path}");
         }
     }
 
@@ -277,9 +273,6 @@ mod tests {
         assert_eq!(key.ancestor_ends().collect::<Vec<_>>(), [5, 3]);
         assert_eq!([0, 3, 5].map(|end| key.next_component_end(end)), [3, 5, 9]);
         assert_eq!(key.name(), b"def");
-        assert_eq!(
-            key.in_order_child(7).to_string(),
-            "/ab/c/def/00000000000000000007"
-        );
+        assert_eq!(key.in_order_child(7).to_string(), "/ab/c/def/00000000000000000007");
     }
 }

@@ -135,9 +135,7 @@ impl Leases {
     /// The leases with a number greater than `number`.
     pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = (LeaseNumber, &Lease)> {
         let from = NonZeroU64::MIN.saturating_add(number);
-        self.by_number
-            .range(from..)
-            .map(|(number, lease)| (*number, lease))
+        self.by_number.range(from..).map(|(number, lease)| (*number, lease))
     }
 
     /// Restores a lease from a snapshot; returns false if its number or key is a duplicate.

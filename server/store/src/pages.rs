@@ -131,12 +131,7 @@ impl Pages {
     }
 
     /// Removes the nodes with `from <= key < to`, calling `on_expiring` for each that has a TTL or lease.
-    pub(crate) fn remove_between(
-        &mut self,
-        from: &[u8],
-        to: &[u8],
-        mut on_expiring: impl FnMut(&Key, &Node),
-    ) {
+    pub(crate) fn remove_between(&mut self, from: &[u8], to: &[u8], mut on_expiring: impl FnMut(&Key, &Node)) {
         let is_within = |key: &Key| (from..to).contains(&key.as_bytes());
         let starts = (Bound::Included(from), Bound::Excluded(to));
         let whole = self.pages.range::<_, [u8]>(starts);
@@ -166,19 +161,14 @@ impl Pages {
     }
 
     /// The nodes starting at a key, in byte order.
-    pub(crate) fn range<'a>(
-        &'a self,
-        from: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+    pub(crate) fn range<'a>(&'a self, from: Bound<&[u8]>) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
         let key = match from {
             Bound::Included(key) | Bound::Excluded(key) => key,
             Bound::Unbounded => &[],
         };
         let first = self.pages.get_prev(key);
         let first = first.map(|(_, page)| page.nodes.range::<_, [u8]>((from, Bound::Unbounded)));
-        let later = self
-            .pages
-            .range::<_, [u8]>((Bound::Excluded(key), Bound::Unbounded));
+        let later = self.pages.range::<_, [u8]>((Bound::Excluded(key), Bound::Unbounded));
         let all = first
             .into_iter()
             .flatten()
@@ -232,9 +222,7 @@ mod tests {
                         assert_eq!(old.as_deref(), model.insert(at.clone(), node(hash)).as_ref());
                     }
                 }
-                let sum = model
-                    .values()
-                    .fold(0, |sum: u64, node| sum.wrapping_add(node.modified));
+                let sum = model.values().fold(0, |sum: u64, node| sum.wrapping_add(node.modified));
                 assert_eq!((pages.len(), pages.hash()), (model.len(), sum));
                 let at = key(random.u32(..400));
                 assert_eq!(pages.get(at.as_bytes()).map(|node| &**node), model.get(&at));

@@ -132,9 +132,7 @@ impl View {
                 let is_short = put.value.len() <= MAX_ESSENTIAL_VALUE_BYTES;
                 let existing = self.tree.get(&put.key);
                 put.refresh
-                    || (has_ttl
-                        && is_short
-                        && existing.is_some_and(|node| self.leases.deadline_of(node).is_some()))
+                    || (has_ttl && is_short && existing.is_some_and(|node| self.leases.deadline_of(node).is_some()))
             }
             Kind::V3(command) => !command.write.grows() && !matches!(command.write, V3Write::Users(_)),
             Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
@@ -184,12 +182,7 @@ impl View {
     }
 
     /// Like `get`, but returns `None` if there are more than `limit` descendants to read, which would be slow.
-    pub fn get_limited(
-        &self,
-        key: &Key,
-        recursive: bool,
-        limit: usize,
-    ) -> Result<Option<NodeView>, StoreError> {
+    pub fn get_limited(&self, key: &Key, recursive: bool, limit: usize) -> Result<Option<NodeView>, StoreError> {
         let mut budget = limit.saturating_add(1);
         let node = self.read(key, recursive, &mut budget)?;
         Ok((budget > 0).then_some(node))
@@ -285,10 +278,7 @@ mod tests {
             ..file(path, b"1")
         };
         let mut store = Store::new();
-        let both = vec![
-            Kind::Set(file("/lease", b"1").with_ttl(9)),
-            Kind::Set(attached("/on")),
-        ];
+        let both = vec![Kind::Set(file("/lease", b"1").with_ttl(9)), Kind::Set(attached("/on"))];
         let transaction = |writes| {
             Kind::Transaction(Transaction {
                 writes,

@@ -30,11 +30,7 @@ impl Store {
 
     /// Replaces every value below a directory, keeping indexes and deadlines. Stops and returns `None` if
     /// `replace` does.
-    pub fn replace_values(
-        &mut self,
-        directory: &Key,
-        replace: impl Fn(&Key, &[u8]) -> Option<Value>,
-    ) -> Option<()> {
+    pub fn replace_values(&mut self, directory: &Key, replace: impl Fn(&Key, &[u8]) -> Option<Value>) -> Option<()> {
         for (key, node) in self.tree.clone().descendants(directory.as_bytes()) {
             if let Some(value) = &node.value {
                 let value = Some(replace(key, value)?);

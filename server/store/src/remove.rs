@@ -23,11 +23,7 @@ impl Store {
         Ok(applied)
     }
 
-    pub(crate) fn compare_and_delete(
-        &mut self,
-        key: &Key,
-        condition: &Condition,
-    ) -> Result<Applied, StoreError> {
+    pub(crate) fn compare_and_delete(&mut self, key: &Key, condition: &Condition) -> Result<Applied, StoreError> {
         if key.is_root() {
             // etcd returns this particular error without a key.
             return self.reject(code::NOT_A_FILE, "");

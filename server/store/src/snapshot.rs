@@ -213,10 +213,7 @@ fn auth_records(store: &Store) -> impl Iterator<Item = Vec<u8>> {
     let auth = &store.auth;
     let enabled = (!auth.is_untouched()).then(|| auth_record(auth));
     let roles = auth.stored_roles().map(|role| role_record(role));
-    enabled
-        .into_iter()
-        .chain(auth.users().map(user_record))
-        .chain(roles)
+    enabled.into_iter().chain(auth.users().map(user_record)).chain(roles)
 }
 
 fn header_record(store: &Store) -> Vec<u8> {
@@ -452,9 +449,7 @@ impl Restorer {
         match (tag, &self.header) {
             _ if self.ended => return Err(SnapshotError::Order { tag }),
             (TAG_HEADER, None) => self.restore_header(&mut from)?,
-            (TAG_AUTH | TAG_USER | TAG_ROLE, Some(header))
-                if header.has_auth && self.store.tree.len() == 0 =>
-            {
+            (TAG_AUTH | TAG_USER | TAG_ROLE, Some(header)) if header.has_auth && self.store.tree.len() == 0 => {
                 self.restore_auth(tag, &mut from)?;
             }
             (_, Some(header)) if header.has_v3 && v3::is_record(tag) => {
@@ -539,10 +534,8 @@ impl Restorer {
         let type_ok = decoded.dir == decoded.value.is_none();
         let indexes_ok = decoded.created <= decoded.modified && decoded.modified <= self.store.index;
         let length = decoded.key.as_bytes().len();
-        let parent_ok =
-            matches!(self.store.tree.locate(&decoded.key), Lookup::Missing { first } if first == length);
-        let lease_ok =
-            lease.is_none_or(|number| decoded.deadline.is_none() && self.store.leases.contains(number));
+        let parent_ok = matches!(self.store.tree.locate(&decoded.key), Lookup::Missing { first } if first == length);
+        let lease_ok = lease.is_none_or(|number| decoded.deadline.is_none() && self.store.leases.contains(number));
         if !(type_ok && indexes_ok && parent_ok && lease_ok) {
             return Err(SnapshotError::Node { key: decoded.key });
         }
@@ -615,7 +608,5 @@ fn next_record(bytes: &[u8], at: usize) -> Result<Option<(&[u8], usize)>, Snapsh
         .into());
     }
     let start = bytes.len() - from.remaining();
-    Ok(bytes
-        .get(start..start + length)
-        .map(|record| (record, start + length)))
+    Ok(bytes.get(start..start + length).map(|record| (record, start + length)))
 }

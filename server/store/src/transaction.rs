@@ -68,11 +68,7 @@ impl Store {
     }
 
     fn require(&self, requirement: &Requirement) -> Result<(), StoreError> {
-        let Requirement {
-            key,
-            exists,
-            condition,
-        } = requirement;
+        let Requirement { key, exists, condition } = requirement;
         if *exists == Some(false) {
             return if self.tree.contains(key) {
                 self.reject(code::KEY_EXISTS, key)

@@ -125,10 +125,7 @@ impl Tree {
     }
 
     /// All descendants of a key, in byte order.
-    pub(crate) fn descendants<'a>(
-        &'a self,
-        key: &[u8],
-    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+    pub(crate) fn descendants<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
         let (from, to) = descendant_range(key);
         self.between(&from, &to)
     }
@@ -150,10 +147,7 @@ impl Tree {
     }
 
     /// The nodes after a key, in byte order.
-    pub(crate) fn after<'a>(
-        &'a self,
-        key: &[u8],
-    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+    pub(crate) fn after<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
         self.nodes.range(Bound::Excluded(key))
     }
 }

@@ -183,11 +183,7 @@ impl Store {
                 permissions.check_txn(txn, keyspace)?;
                 return Arc::make_mut(keyspace).txn(txn).map(Some);
             }
-            V3Write::LimitedTxn {
-                txn,
-                max_steps,
-                quota,
-            } => {
+            V3Write::LimitedTxn { txn, max_steps, quota } => {
                 permissions.check_txn(txn, keyspace)?;
                 keyspace.check_cost(txn, *max_steps, *quota)?;
                 return Arc::make_mut(keyspace).txn(txn).map(Some);

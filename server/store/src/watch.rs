@@ -206,8 +206,7 @@ impl Watches {
             let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
             for (watched, ids) in self.by_key.range::<[u8], _>(range) {
                 if before.contains(watched) {
-                    let due =
-                        |id: &&WatchId| self.by_id.get(id).is_some_and(|watch| event.index >= watch.since);
+                    let due = |id: &&WatchId| self.by_id.get(id).is_some_and(|watch| event.index >= watch.since);
                     matched.extend(ids.iter().filter(due));
                 }
             }
@@ -222,26 +221,19 @@ impl Watch {
         let key = &event.node.key;
         !event.refresh
             && event.index >= self.since
-            && (*key == self.key
-                || self.recursive && self.key.is_ancestor_of(key) && !is_hidden(&self.key, key))
+            && (*key == self.key || self.recursive && self.key.is_ancestor_of(key) && !is_hidden(&self.key, key))
     }
 
     /// Like `matches`, for events from the history, where the contents of a removed directory are no longer known.
     fn matches_historical(&self, event: &Event) -> bool {
         self.matches(event)
-            || event.index >= self.since
-                && event.removes_directory()
-                && event.node.key.is_ancestor_of(&self.key)
+            || event.index >= self.since && event.removes_directory() && event.node.key.is_ancestor_of(&self.key)
     }
 }
 
 /// Whether any component of `key` below its ancestor `watched` starts with an underscore.
 fn is_hidden(watched: &Key, key: &Key) -> bool {
-    let from = if watched.is_root() {
-        0
-    } else {
-        watched.as_bytes().len()
-    };
+    let from = if watched.is_root() { 0 } else { watched.as_bytes().len() };
     key.as_bytes()[from..].windows(2).any(|pair| pair == b"/_")
 }
 

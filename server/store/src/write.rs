@@ -22,10 +22,7 @@ impl Store {
             Lookup::Found(node) if node.is_dir() => return self.reject(code::NOT_A_FILE, key),
             Lookup::Found(node) => Some(node),
         };
-        let kept = old
-            .as_ref()
-            .filter(|_| put.refresh)
-            .and_then(|old| old.value.clone());
+        let kept = old.as_ref().filter(|_| put.refresh).and_then(|old| old.value.clone());
         let index = self.index + 1;
         let node = self.new_node(put, kept.unwrap_or_else(|| put.value.clone()), index);
         Ok(self.replace(Action::Set, key, node, old, put.refresh))
@@ -59,11 +56,7 @@ impl Store {
         Ok(self.change(Action::Update, put, old))
     }
 
-    pub(crate) fn compare_and_swap(
-        &mut self,
-        put: &Put,
-        condition: &Condition,
-    ) -> Result<Applied, StoreError> {
+    pub(crate) fn compare_and_swap(&mut self, put: &Put, condition: &Condition) -> Result<Applied, StoreError> {
         let old = self.existing(&put.key)?;
         let Some(value) = &old.value else {
             return self.reject(code::NOT_A_FILE, &put.key);
@@ -89,14 +82,7 @@ impl Store {
         self.replace(action, &put.key, node, Some(old), put.refresh)
     }
 
-    fn replace(
-        &mut self,
-        action: Action,
-        key: &Key,
-        mut node: Node,
-        old: Option<Arc<Node>>,
-        refresh: bool,
-    ) -> Applied {
+    fn replace(&mut self, action: Action, key: &Key, mut node: Node, old: Option<Arc<Node>>, refresh: bool) -> Applied {
         let event = Event {
             action,
             index: self.index + 1,
@@ -155,12 +141,7 @@ impl Store {
     }
 
     /// Checks `prevValue` and `prevIndex`; the error's cause lists only the mismatches.
-    pub(crate) fn compare(
-        &self,
-        condition: &Condition,
-        value: &Value,
-        modified: u64,
-    ) -> Result<(), StoreError> {
+    pub(crate) fn compare(&self, condition: &Condition, value: &Value, modified: u64) -> Result<(), StoreError> {
         let mut differences = Vec::new();
         if let Some(expected) = condition
             .prev_value

@@ -6,8 +6,8 @@
 )]
 
 use berth_store::{
-    CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, HISTORY_EVENTS, Key, Kind, MAX_COMMAND_BYTES,
-    Put, RegisterOutcome, Restorer, SnapshotError, Store, WatchId, Watches, restore,
+    CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, HISTORY_EVENTS, Key, Kind, MAX_COMMAND_BYTES, Put,
+    RegisterOutcome, Restorer, SnapshotError, Store, WatchId, Watches, restore,
 };
 use std::sync::Arc;
 
@@ -16,9 +16,7 @@ fn key(text: &str) -> Key {
 }
 
 fn set(store: &mut Store, path: &str, value: &[u8]) -> Arc<Event> {
-    let applied = store
-        .apply(&Kind::Set(Put::file(key(path), value)).into())
-        .unwrap();
+    let applied = store.apply(&Kind::Set(Put::file(key(path), value)).into()).unwrap();
     Arc::clone(applied.event().unwrap())
 }
 
@@ -56,13 +54,7 @@ fn large_state_round_trips_through_small_chunks() {
     set(&mut store, "/large", &vec![7; 1 << 20]);
     let chunks: Vec<_> = store.chunks().collect();
     assert!(chunks.iter().all(|(_, chunk)| chunk.len() <= CHUNK_BYTES));
-    assert!(
-        chunks
-            .iter()
-            .rev()
-            .skip(1)
-            .all(|(_, chunk)| chunk.len() == CHUNK_BYTES)
-    );
+    assert!(chunks.iter().rev().skip(1).all(|(_, chunk)| chunk.len() == CHUNK_BYTES));
     let restored = restore(chunks).unwrap();
     assert_eq!(restored.digest(), store.digest());
     let all = |store: &Store| store.view().get(&Key::root(), true).unwrap();
@@ -79,10 +71,7 @@ fn chunks_must_be_complete_and_in_order() {
     assert!(chunks.len() > 3);
     let mut swapped = chunks.clone();
     swapped.swap(1, 2);
-    assert_eq!(
-        restore(swapped).unwrap_err(),
-        SnapshotError::Sequence { expected: 1 }
-    );
+    assert_eq!(restore(swapped).unwrap_err(), SnapshotError::Sequence { expected: 1 });
     let mut duplicated = chunks.clone();
     duplicated.insert(1, chunks[0].clone());
     assert_eq!(
@@ -159,10 +148,7 @@ fn watches_catch_up_after_a_snapshot_install() {
     let three = set(&mut store, "/a", b"3");
     let outcomes = watches.catch_up(2, &store);
     assert_eq!(outcomes.len(), 2);
-    assert_eq!(
-        outcomes[1],
-        (WatchId(4), RegisterOutcome::FromHistory(vec![three]))
-    );
+    assert_eq!(outcomes[1], (WatchId(4), RegisterOutcome::FromHistory(vec![three])));
 
     let previous_index = store.index();
     for _ in 0..=HISTORY_EVENTS {

@@ -9,9 +9,8 @@
 mod mutate;
 
 use berth_store::{
-    AuthChange, CHUNK_BYTES, Command, Condition, Key, KeyError, Kind, MAX_COMMAND_BYTES, MAX_DEPTH,
-    MAX_KEY_BYTES, MAX_TTL_SECONDS, Permissions, Put, Requirement, Restorer, Role, SnapshotError, Store,
-    Transaction, restore,
+    AuthChange, CHUNK_BYTES, Command, Condition, Key, KeyError, Kind, MAX_COMMAND_BYTES, MAX_DEPTH, MAX_KEY_BYTES,
+    MAX_TTL_SECONDS, Permissions, Put, Requirement, Restorer, Role, SnapshotError, Store, Transaction, restore,
 };
 use mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
 
@@ -195,9 +194,7 @@ fn commands() -> Vec<Command> {
     ];
     let stamps = [0, 1, 127, 128, 5_000, u64::MAX].into_iter().cycle();
     let stamped = kinds.into_iter().zip(stamps);
-    stamped
-        .map(|(kind, cluster_ms)| Command { cluster_ms, kind })
-        .collect()
+    stamped.map(|(kind, cluster_ms)| Command { cluster_ms, kind }).collect()
 }
 
 #[test]

@@ -6,8 +6,8 @@
 )]
 
 use berth_store::{
-    Applied, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, RegisterOutcome, Requirement,
-    Stats, Store, StoreError, Transaction, WatchId, Watches, restore,
+    Applied, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Stats,
+    Store, StoreError, Transaction, WatchId, Watches, restore,
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

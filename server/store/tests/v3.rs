@@ -11,9 +11,7 @@ mod mutate;
 use berth_etcd3::Error;
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use berth_store::{
-    Caller, Command, Kind, Store, TokenKey, UserChange, V3_LEVEL, V3Command, V3Write, restore,
-};
+use berth_store::{Caller, Command, Kind, Store, TokenKey, UserChange, V3_LEVEL, V3Command, V3Write, restore};
 use mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 
 fn put(key: &'static str, lease: i64) -> V3Write {
@@ -98,20 +96,17 @@ fn commands() -> Vec<Command> {
             .into(),
         ],
     };
-    let writes = [1, 2, -3]
-        .map(|id| V3Write::Grant { id, ttl: 5 })
-        .into_iter()
-        .chain([
-            put("old", -3),
-            put("a", 0),
-            put("b", 1),
-            V3Write::Txn(txn),
-            V3Write::Compact(5),
-            put("b", 2),
-            V3Write::Revoke(1),
-            V3Write::Expire(vec![(2, 2), (-3, 99)]),
-            V3Write::MarkManualLearner(u64::MAX),
-        ]);
+    let writes = [1, 2, -3].map(|id| V3Write::Grant { id, ttl: 5 }).into_iter().chain([
+        put("old", -3),
+        put("a", 0),
+        put("b", 1),
+        V3Write::Txn(txn),
+        V3Write::Compact(5),
+        put("b", 2),
+        V3Write::Revoke(1),
+        V3Write::Expire(vec![(2, 2), (-3, 99)]),
+        V3Write::MarkManualLearner(u64::MAX),
+    ]);
     let callers = [Caller::Cluster, Caller::Certified("root".to_owned())]
         .into_iter()
         .cycle();
@@ -198,12 +193,7 @@ fn write_authenticated_with_an_old_password_is_rejected() {
 
 #[test]
 fn encoding_matches_the_first_version_corpus() {
-    let recorded = |name| {
-        corpus(name)
-            .into_iter()
-            .map(|(_, bytes)| bytes)
-            .collect::<Vec<_>>()
-    };
+    let recorded = |name| corpus(name).into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>();
     assert_eq!(
         recorded("v3-command"),
         commands().iter().map(Command::encode).collect::<Vec<_>>()
@@ -233,12 +223,7 @@ fn state_survives_a_snapshot_after_mutated_commands() {
 #[test]
 fn mutated_snapshots_are_rejected() {
     let original = snapshot_bytes(&state());
-    let mut inputs = Mutator::new(
-        "v3-snapshot",
-        vec![original.clone()],
-        &[b"\x0a", b"\x0e"],
-        4 << 10,
-    );
+    let mut inputs = Mutator::new("v3-snapshot", vec![original.clone()], &[b"\x0a", b"\x0e"], 4 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };

@@ -70,20 +70,11 @@ impl BenchTarget {
         let send = |method: &str, target: &str, body: &[u8]| {
             let json = [("Content-Type", "application/json")];
             let response = request_unix(&self.socket, method, target, &json, body)?;
-            ensure!(
-                response.status < 300,
-                "{} {target}: {}",
-                self.name,
-                response.text()
-            );
+            ensure!(response.status < 300, "{} {target}: {}", self.name, response.text());
             Ok(response)
         };
         let started = Instant::now();
-        let created = send(
-            "POST",
-            "/v1.41/containers/create",
-            br#"{"Image":"app","Cmd":["true"]}"#,
-        )?;
+        let created = send("POST", "/v1.41/containers/create", br#"{"Image":"app","Cmd":["true"]}"#)?;
         let created: Value = serde_json::from_slice(&created.body)?;
         let path = format!("/v1.41/containers/{}", created["Id"].as_str().unwrap_or_default());
         send("POST", &format!("{path}/start"), b"")?;
@@ -122,8 +113,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
             let dockerd = Dockerd::start(&scratch);
             let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;
             let sockets = [ours.socket.clone(), theirs.socket.clone()];
-            let measured = measure(rounds, &[ours, theirs])
-                .and_then(|()| compose::measure(&scratch, rounds, &client, sockets));
+            let measured =
+                measure(rounds, &[ours, theirs]).and_then(|()| compose::measure(&scratch, rounds, &client, sockets));
             dockerd.clear();
             measured
         });
@@ -145,8 +136,7 @@ fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
         }
     }
     let rows = ROWS.iter().enumerate().map(|(at, label)| {
-        let [ours, theirs] =
-            [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
+        let [ours, theirs] = [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
         vec![
             (*label).to_owned(),
             format!("{ours:.1}"),
@@ -154,9 +144,6 @@ fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
             format!("{:.2}", ours / theirs),
         ]
     });
-    table(
-        &["build", "Berth ms", "docker ms", "ratio"],
-        &rows.collect::<Vec<_>>(),
-    );
+    table(&["build", "Berth ms", "docker ms", "ratio"], &rows.collect::<Vec<_>>());
     Ok(())
 }

@@ -53,9 +53,7 @@ impl Client {
         let no_socket = Path::new("/nonexistent");
         let output = self.command(no_socket, tokens).output()?;
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        let mut tokens = stdout
-            .split_whitespace()
-            .map(|token| token.trim_start_matches('v'));
+        let mut tokens = stdout.split_whitespace().map(|token| token.trim_start_matches('v'));
         let version = tokens.find(|token| token.starts_with(|character: char| character.is_ascii_digit()));
         let version = version.with_context(|| format!("no version in {stdout:?}"))?;
         let end = version.find(|character: char| !character.is_ascii_digit() && character != '.');

@@ -70,10 +70,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         }
     }
     table(&TABLE_HEADER, &rows);
-    table(
-        &["entries for each flush of the leader's log", "entries"],
-        &batches,
-    );
+    table(&["entries for each flush of the leader's log", "entries"], &batches);
     Ok(())
 }
 
@@ -85,10 +82,7 @@ fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
             .find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok())
             .with_context(|| format!("no {name}"))
     };
-    Ok((
-        metric("berth_log_entries_total")?,
-        metric("berth_log_fsyncs_total")?,
-    ))
+    Ok((metric("berth_log_entries_total")?, metric("berth_log_fsyncs_total")?))
 }
 
 /// Repeatedly kills each cluster's leader while one client writes, and reports the downtime.
@@ -131,10 +125,7 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
         let (mine, other) = (quantile(&mut gaps, percent), quantile(&mut their_gaps, percent));
         rows.push(vec![label.to_owned(), mine.to_string(), other.to_string()]);
     }
-    table(
-        &["time without a write after a kill", "Berth ms", "etcd ms"],
-        &rows,
-    );
+    table(&["time without a write after a kill", "Berth ms", "etcd ms"], &rows);
     Ok(())
 }
 
@@ -155,10 +146,7 @@ pub(crate) fn wait_until_stable(write: WriteFn, clients: &[SocketAddr], at: usiz
         if !write(clients[at]) {
             since = Instant::now();
         }
-        ensure!(
-            started.elapsed() < MAX_DOWNTIME,
-            "member {at} does not accept writes"
-        );
+        ensure!(started.elapsed() < MAX_DOWNTIME, "member {at} does not accept writes");
     }
     Ok(())
 }

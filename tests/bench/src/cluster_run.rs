@@ -32,10 +32,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     };
     show(vec![measure_scheduler()?]);
     show(measure_runs(&berth)?);
-    show(many_hosts(
-        &berth,
-        from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS),
-    )?);
+    show(many_hosts(&berth, from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS))?);
     Ok(())
 }
 
@@ -52,8 +49,7 @@ fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyho
 
 /// Creates and starts a container; returns its id and the milliseconds that it took.
 fn run_one(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)> {
-    let body =
-        json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
+    let body = json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
     let started = Instant::now();
     let created = api_request(socket, "POST", "/containers/create", &body)?;
     let id = created["Id"].as_str().context("the response has no id")?;
@@ -83,12 +79,7 @@ fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
             let socket = hosts.path(1, socket);
             let (id, time) = run_one(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
             times.push(time);
-            api_request(
-                &socket,
-                "DELETE",
-                &format!("/containers/{id}?force=1"),
-                &Value::Null,
-            )?;
+            api_request(&socket, "DELETE", &format!("/containers/{id}?force=1"), &Value::Null)?;
         }
     }
     let row = |((label, ..), times): (&(&str, _, _), _)| {
@@ -126,22 +117,14 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
             takes_containers: true,
             ..HostDocument::default()
         };
-        set(
-            &mut state,
-            &keys::of("hosts", &host.id),
-            &serde_json::to_string(&host)?,
-        );
+        set(&mut state, &keys::of("hosts", &host.id), &serde_json::to_string(&host)?);
         set(&mut state, &keys::of("leases", &host.id), "lease");
     }
     for number in 0..REQUESTS {
         let mut request = Request {
             name: format!("c{number}"),
             service: format!("service{}", number % 50),
-            constraints: Vec::from_iter(
-                (number % 2 == 0)
-                    .then(|| Rule::parse("storage==ssd"))
-                    .transpose()?,
-            ),
+            constraints: Vec::from_iter((number % 2 == 0).then(|| Rule::parse("storage==ssd")).transpose()?),
             ..Request::default()
         };
         request.requirements.reserved.memory = 256 << 20;
@@ -224,10 +207,7 @@ fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
             "`ps` at a socket that was never used, with a handshake for each host",
             time(time_ps(&hosts.path(count - 1, "cluster.sock"), count)?),
         ),
-        (
-            "idle: share of a processor on the host that leads the store",
-            on_leader,
-        ),
+        ("idle: share of a processor on the host that leads the store", on_leader),
         ("the same on the last host", on_last),
     ];
     Ok(rows

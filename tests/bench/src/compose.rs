@@ -14,12 +14,7 @@ const SERVICES: usize = 10;
 type Compose<'a> = Box<dyn Fn() -> Command + 'a>;
 
 /// Runs `up` and `down` with each Compose client. `sockets` are Berth's and dockerd's; both must have the image `app`.
-pub(crate) fn measure(
-    scratch: &Scratch,
-    rounds: usize,
-    client: &Client,
-    sockets: [PathBuf; 2],
-) -> anyhow::Result<()> {
+pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets: [PathBuf; 2]) -> anyhow::Result<()> {
     let project = scratch.join("ten");
     std::fs::create_dir_all(&project)?;
     let mut file = "services:\n".to_owned();

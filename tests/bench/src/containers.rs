@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{
-    Berth, Engine, Process, Scratch, busybox_rootfs, reference_command, reference_version, request_unix,
-    until,
+    Berth, Engine, Process, Scratch, busybox_rootfs, reference_command, reference_version, request_unix, until,
 };
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
@@ -46,13 +45,7 @@ impl Daemon {
         self.name.starts_with("docker")
     }
 
-    fn request(
-        &self,
-        method: &str,
-        target: &str,
-        body: &[u8],
-        expected_status: &[u16],
-    ) -> anyhow::Result<Value> {
+    fn request(&self, method: &str, target: &str, body: &[u8], expected_status: &[u16]) -> anyhow::Result<Value> {
         let response = request_unix(&self.socket, method, target, &JSON, body)?;
         ensure!(
             expected_status.contains(&response.status),
@@ -139,11 +132,7 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
         .args(["--userland-proxy=false", "--log-level=error"]);
     let mut process = Process::start(&mut command, &scratch.join("dockerd.log"));
     until("dockerd to respond", Duration::from_secs(60), || {
-        assert!(
-            process.exit_status().is_none(),
-            "dockerd exited:\n{}",
-            process.output()
-        );
+        assert!(process.exit_status().is_none(), "dockerd exited:\n{}", process.output());
         request_unix(&socket, "GET", "/_ping", &[], b"")
             .ok()
             .filter(|response| response.status == 200)
@@ -208,19 +197,11 @@ pub(crate) fn run(part: Part) -> anyhow::Result<()> {
     measured
 }
 
-fn measure(
-    daemons: &[Daemon; 4],
-    processes: [u32; 2],
-    scratch: &Scratch,
-    rootfs: &Path,
-) -> anyhow::Result<()> {
+fn measure(daemons: &[Daemon; 4], processes: [u32; 2], scratch: &Scratch, rootfs: &Path) -> anyhow::Result<()> {
     let both = || processes.map(resident_mebibytes);
     let idle = both();
     let bundle = Bundle::new(scratch, rootfs, &daemons[1])?;
-    for (title, pause) in [
-        ("one after the other, ms", Duration::ZERO),
-        ("each alone, ms", PAUSE),
-    ] {
+    for (title, pause) in [("one after the other, ms", Duration::ZERO), ("each alone, ms", PAUSE)] {
         let medians = measure_interleaved(daemons, pause)?;
         report(title, daemons, &medians, &bundle.time(pause)?);
     }
@@ -280,12 +261,7 @@ fn report_memory(memory: &[(&str, [f64; 2])]) {
         .iter()
         .map(|(when, [ours, theirs])| {
             let ratio = format!("{:.2}", ours / theirs);
-            vec![
-                (*when).to_owned(),
-                format!("{ours:.1}"),
-                format!("{theirs:.1}"),
-                ratio,
-            ]
+            vec![(*when).to_owned(), format!("{ours:.1}"), format!("{theirs:.1}"), ratio]
         })
         .collect();
     let header = [

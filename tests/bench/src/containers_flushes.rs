@@ -61,10 +61,7 @@ fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     for (id, _) in sequential.iter().chain(&concurrent) {
         daemon.remove(id)?;
     }
-    Ok([
-        median(sequential.into_iter().map(|(_, time)| time).collect()),
-        each,
-    ])
+    Ok([median(sequential.into_iter().map(|(_, time)| time).collect()), each])
 }
 
 /// Measures both daemons, whose data must be on the same disk as `directory`.

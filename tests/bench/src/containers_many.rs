@@ -30,14 +30,7 @@ impl Daemon {
         body: &str,
         expected_status: u16,
     ) -> anyhow::Result<Value> {
-        let response = request_unix_within(
-            &self.socket,
-            method,
-            target,
-            &JSON,
-            body.as_bytes(),
-            REQUEST_TIMEOUT,
-        )?;
+        let response = request_unix_within(&self.socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
         ensure!(
             response.status == expected_status,
             "{} {method} {target}: {} {}",
@@ -139,9 +132,7 @@ fn memory_per_container(daemon: &Daemon, directory: &Path, process: u32) -> anyh
     let directory = directory.to_string_lossy();
     let before = total_pss_kib(&processes(&directory, process));
     let start = |_| daemon.start(&["sleep", "1000"], "");
-    let ids = (0..IDLE_CONTAINERS)
-        .map(start)
-        .collect::<anyhow::Result<Vec<_>>>()?;
+    let ids = (0..IDLE_CONTAINERS).map(start).collect::<anyhow::Result<Vec<_>>>()?;
     let after = total_pss_kib(&processes(&directory, process));
     ids.iter().try_for_each(|id| daemon.remove(id))?;
     #[allow(clippy::cast_precision_loss, reason = "a small number")]

@@ -14,8 +14,7 @@ use crate::stats::{median, table};
 /// Bytes that the container writes to its log.
 const LOG_BYTES: usize = 32 << 20;
 /// The log line that the container repeats, without the newline.
-const LOG_LINE: &str =
-    "a line of a log as programs write them: time, level, place, and what has happened to it";
+const LOG_LINE: &str = "a line of a log as programs write them: time, level, place, and what has happened to it";
 /// Bytes sent through the published port.
 const PORT_BYTES: usize = 1 << 30;
 /// Interleaved transfers per daemon. A single result depends heavily on where the kernel schedules the two endpoints.

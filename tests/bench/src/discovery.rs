@@ -84,9 +84,7 @@ fn time_until_dns_update(
             std::thread::park_timeout(POLL_INTERVAL);
         }
         let time = started.elapsed();
-        request
-            .join()
-            .map_err(|_| anyhow::anyhow!("a request failed"))??;
+        request.join().map_err(|_| anyhow::anyhow!("a request failed"))??;
         Ok(time)
     })
 }
@@ -137,11 +135,7 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
     engine.teardown();
     let rows = [
         row("start of a container until DNS finds it", &mut until_resolves, 1),
-        row(
-            "stop of a container until DNS finds it no more",
-            &mut until_removed,
-            1,
-        ),
+        row("stop of a container until DNS finds it no more", &mut until_removed, 1),
         row(
             "start of a container until the answer, with its key",
             &mut with_registration,
@@ -210,15 +204,10 @@ fn compare_dns_servers(
         ReferenceServer::dnsmasq(scratch, names)?,
         ReferenceServer::unbound(scratch, names)?,
     ];
-    let others = peers
-        .iter()
-        .map(|peer| (peer.name, peer.address, peer.process.id()));
+    let others = peers.iter().map(|peer| (peer.name, peer.address, peer.process.id()));
     let mut rows: Vec<Vec<String>> = Vec::new();
     for (name, address, process) in others.chain([("Berth", address, process)]) {
-        let runs = [
-            load(address, process, questions)?,
-            load(address, process, questions)?,
-        ];
+        let runs = [load(address, process, questions)?, load(address, process, questions)?];
         let best = runs
             .into_iter()
             .max_by(|one, other| one.per_second.total_cmp(&other.per_second))

@@ -75,17 +75,11 @@ pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> a
     let (started, used) = (Instant::now(), cpu_seconds(process));
     let all = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
-            .map(|client| {
-                scope.spawn(move || run_client(server, questions, client * questions.len() / CLIENTS))
-            })
+            .map(|client| scope.spawn(move || run_client(server, questions, client * questions.len() / CLIENTS)))
             .collect();
         clients
             .into_iter()
-            .map(|client| {
-                client
-                    .join()
-                    .map_err(|_| anyhow::anyhow!("a client thread panicked"))?
-            })
+            .map(|client| client.join().map_err(|_| anyhow::anyhow!("a client thread panicked"))?)
             .collect::<anyhow::Result<Vec<(f64, usize)>>>()
     })?;
     let (time, used) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - used);
@@ -136,10 +130,7 @@ pub(crate) struct ReferenceServer {
 
 impl ReferenceServer {
     /// Starts Debian's dnsmasq, with the names in a hosts file.
-    pub(crate) fn dnsmasq(
-        scratch: &Scratch,
-        names: &[(String, Ipv4Addr)],
-    ) -> anyhow::Result<ReferenceServer> {
+    pub(crate) fn dnsmasq(scratch: &Scratch, names: &[(String, Ipv4Addr)]) -> anyhow::Result<ReferenceServer> {
         let (hosts, port) = (scratch.join("hosts"), free_port());
         let line = |(name, address): &(String, Ipv4Addr)| format!("{address} {name}.berth\n");
         std::fs::write(&hosts, names.iter().map(line).collect::<String>())?;
@@ -156,18 +147,12 @@ impl ReferenceServer {
                 "--bind-interfaces",
                 "--listen-address=127.0.0.1",
             ])
-            .args([
-                format!("--port={port}"),
-                format!("--addn-hosts={}", hosts.display()),
-            ]);
+            .args([format!("--port={port}"), format!("--addn-hosts={}", hosts.display())]);
         ReferenceServer::start("dnsmasq", &mut command, port, scratch.path(), names)
     }
 
     /// Starts Debian's unbound with two threads, one per CPU, and the names as local data.
-    pub(crate) fn unbound(
-        scratch: &Scratch,
-        names: &[(String, Ipv4Addr)],
-    ) -> anyhow::Result<ReferenceServer> {
+    pub(crate) fn unbound(scratch: &Scratch, names: &[(String, Ipv4Addr)]) -> anyhow::Result<ReferenceServer> {
         let (file, port) = (scratch.join("unbound.conf"), free_port());
         let mut text = format!(
             "server:\n interface: 127.0.0.1@{port}\n num-threads: 2\n so-reuseport: yes\n do-daemonize: no\n \
@@ -196,17 +181,9 @@ impl ReferenceServer {
         let (last, _) = names.last().context("no names")?;
         let (socket, last) = (socket(address)?, question(last));
         until(&format!("a response from {name}"), START_TIMEOUT, || {
-            assert!(
-                process.exit_status().is_none(),
-                "{name} exited: {}",
-                process.output()
-            );
+            assert!(process.exit_status().is_none(), "{name} exited: {}", process.output());
             resolves(&socket, &last).ok().filter(|known| *known)
         });
-        Ok(ReferenceServer {
-            name,
-            address,
-            process,
-        })
+        Ok(ReferenceServer { name, address, process })
     }
 }

@@ -28,20 +28,12 @@ struct Watcher {
 
 /// Opens `count` watches and counts the delivered events, keeping at most `window` writes undelivered (etcd
 /// drops a watcher that is 100 events behind).
-pub(crate) fn measure(
-    address: SocketAddr,
-    process: u32,
-    count: usize,
-    window: u64,
-) -> anyhow::Result<FanoutResult> {
+pub(crate) fn measure(address: SocketAddr, process: u32, count: usize, window: u64) -> anyhow::Result<FanoutResult> {
     let epoll = Epoll::new(EpollCreateFlags::empty())?;
     let mut watchers = Vec::with_capacity(count);
     for number in 0..count {
         let watcher = Watcher::open(address)?;
-        epoll.add(
-            &watcher.socket,
-            EpollEvent::new(EpollFlags::EPOLLIN, number as u64),
-        )?;
+        epoll.add(&watcher.socket, EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
         watchers.push(watcher);
     }
     let mut writer = TcpStream::connect(address)?;
@@ -92,9 +84,7 @@ impl Watcher {
     fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let mut socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        socket.write_all(
-            b"GET /v2/keys/fan?wait=true&stream=true&recursive=true HTTP/1.1\r\nHost: bench\r\n\r\n",
-        )?;
+        socket.write_all(b"GET /v2/keys/fan?wait=true&stream=true&recursive=true HTTP/1.1\r\nHost: bench\r\n\r\n")?;
         let mut header = Vec::new();
         let mut byte = [0];
         while !header.ends_with(b"\r\n\r\n") {

@@ -140,26 +140,12 @@ fn values(berth: &Berth) -> anyhow::Result<Chart> {
         let store = Store::start(berth, &scratch);
         put_one(store.address())?;
         let put = ("PUT", "");
-        let run = load_with_value_size(
-            store.address(),
-            &[store.id()],
-            put,
-            bytes,
-            CONNECTIONS,
-            scratch.path(),
-        )?;
+        let run = load_with_value_size(store.address(), &[store.id()], put, bytes, CONNECTIONS, scratch.path())?;
         ours.push((to_f64(bytes), run.per_second));
         drop(store);
         let etcd = berth_harness::Etcd::start(&scratch);
         put_one(etcd.address())?;
-        let run = load_with_value_size(
-            etcd.address(),
-            &[etcd.id()],
-            put,
-            bytes,
-            CONNECTIONS,
-            scratch.path(),
-        )?;
+        let run = load_with_value_size(etcd.address(), &[etcd.id()], put, bytes, CONNECTIONS, scratch.path())?;
         theirs.push((to_f64(bytes), run.per_second));
     }
     Ok(Chart {

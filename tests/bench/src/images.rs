@@ -228,24 +228,18 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
     for side in sides {
         starts.push(side.starts(scratch)?);
     }
-    let rows = ["pull", "save", "load", "push"]
-        .iter()
-        .enumerate()
-        .map(|(at, what)| {
-            let [ours, theirs] =
-                [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
-            vec![
-                (*what).to_owned(),
-                format!("{ours:.0}"),
-                format!("{theirs:.0}"),
-                format!("{:.2}", ours / theirs),
-            ]
-        });
+    let rows = ["pull", "save", "load", "push"].iter().enumerate().map(|(at, what)| {
+        let [ours, theirs] = [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
+        vec![
+            (*what).to_owned(),
+            format!("{ours:.0}"),
+            format!("{theirs:.0}"),
+            format!("{:.2}", ours / theirs),
+        ]
+    });
     let rows: Vec<Vec<String>> = rows.collect();
     table(&["an image of 300 MiB", "Berth ms", "docker ms", "ratio"], &rows);
-    println!(
-        "\n`tar` unpacks the same layers, as many at once as there are processors, and syncs in {tar:.0} ms"
-    );
+    println!("\n`tar` unpacks the same layers, as many at once as there are processors, and syncs in {tar:.0} ms");
     let rows = sides.iter().zip(starts).map(|(side, [alone, during_pull])| {
         vec![
             side.name.to_owned(),
@@ -255,9 +249,6 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    table(
-        &["start of a container, ms", "alone", "while it pulls", "ratio"],
-        &rows,
-    );
+    table(&["start of a container, ms", "alone", "while it pulls", "ratio"], &rows);
     Ok(())
 }

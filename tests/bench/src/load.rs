@@ -146,10 +146,7 @@ pub(crate) fn row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<St
         format!("{:.2}x", ours.per_second / theirs.per_second),
         format!("{:.2} / {:.2}", ours.p50, theirs.p50),
         format!("{:.2} / {:.2}", ours.p99, theirs.p99),
-        format!(
-            "{:.2} / {:.2}",
-            ours.cpu_per_ten_thousand, theirs.cpu_per_ten_thousand
-        ),
+        format!("{:.2} / {:.2}", ours.cpu_per_ten_thousand, theirs.cpu_per_ten_thousand),
         format!("{:.2}", ours.cpu_per_ten_thousand / theirs.cpu_per_ten_thousand),
     ]
 }

@@ -70,10 +70,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
         ],
         &large_requests(berth, &cluster, &scratch)?,
     );
-    println!(
-        "\nelections since before the import: {}",
-        term(leader)? - first_term
-    );
+    println!("\nelections since before the import: {}", term(leader)? - first_term);
     Ok(())
 }
 
@@ -87,10 +84,7 @@ fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
         if spent() - before < 0.1 {
             return Ok(());
         }
-        ensure!(
-            started.elapsed() < REQUEST_TIMEOUT,
-            "the members do not become idle"
-        );
+        ensure!(started.elapsed() < REQUEST_TIMEOUT, "the members do not become idle");
     }
 }
 
@@ -98,10 +92,7 @@ fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {
     let mut out = BufWriter::new(File::create(file)?);
     for number in 0..keys {
         let directory = number % DIRECTORIES;
-        writeln!(
-            out,
-            r#"{{"key":"/fill/{directory}/{number}","value":"{number:064}"}}"#
-        )?;
+        writeln!(out, r#"{{"key":"/fill/{directory}/{number}","value":"{number:064}"}}"#)?;
     }
     Ok(out.flush()?)
 }
@@ -127,8 +118,7 @@ fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<
 
 fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
     let leader = cluster.client(cluster.leader());
-    let send =
-        |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
+    let send = |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
     let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGE_VALUE_BYTES)));
     // Keep the backup files until the end, because deleting one would also load the disk.
     let take_backup = || {
@@ -155,12 +145,8 @@ fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow
     let (mut rows, mut baseline_p99) = (Vec::new(), None);
     for (name, pause, request) in requests {
         wait_for_quiet(cluster)?;
-        let (duration, latencies) =
-            measure_with_background(leader, pause, request).context(name.to_owned())?;
-        let (p99, max) = (
-            latencies[latencies.len() * 99 / 100],
-            latencies[latencies.len() - 1],
-        );
+        let (duration, latencies) = measure_with_background(leader, pause, request).context(name.to_owned())?;
+        let (p99, max) = (latencies[latencies.len() * 99 / 100], latencies[latencies.len() - 1]);
         let results = [duration, p99, p99 - *baseline_p99.get_or_insert(p99), max];
         let results = results.map(|millis| format!("{millis:.1} ms"));
         rows.push(std::iter::once(name.to_owned()).chain(results).collect());

@@ -38,11 +38,7 @@ impl Axis {
         } else {
             (0.0, round_up(high))
         };
-        Self {
-            low,
-            high,
-            logarithmic,
-        }
+        Self { low, high, logarithmic }
     }
 
     fn position(&self, value: f64) -> f64 {
@@ -151,10 +147,7 @@ pub(crate) fn svg(chart: &Chart) -> String {
         }
         #[allow(clippy::cast_precision_loss, reason = "a handful of series")]
         let left = LEFT + 10.0 + 190.0 * at as f64;
-        let _ = writeln!(
-            text,
-            "<text x=\"{left}\" y=\"40\" fill=\"{colour}\">{name}</text>"
-        );
+        let _ = writeln!(text, "<text x=\"{left}\" y=\"40\" fill=\"{colour}\">{name}</text>");
     }
     text.push_str("</svg>\n");
     text

@@ -105,10 +105,7 @@ impl Members {
                 thread::park_timeout(CLOCK_SKEW * u32::try_from(host % hosts.len())?);
                 self.put(host, &body)
             };
-            let renewals: Vec<_> = hosts
-                .iter()
-                .map(|host| scope.spawn(move || renew(*host)))
-                .collect();
+            let renewals: Vec<_> = hosts.iter().map(|host| scope.spawn(move || renew(*host))).collect();
             renewals
                 .into_iter()
                 .try_for_each(|renewal| renewal.join().map_err(|_| anyhow!("a renewal panicked"))?)

@@ -5,9 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use berth_harness::{
-    Berth, Engine, Scratch, Store, busybox_rootfs, enter_new_netns, request, request_unix_within,
-};
+use berth_harness::{Berth, Engine, Scratch, Store, busybox_rootfs, enter_new_netns, request, request_unix_within};
 
 use crate::containers::JSON;
 use crate::stats::{median, table};
@@ -52,11 +50,7 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
 
 fn row(label: &str, sizes: &str, results: &[f64], unit: &str) -> Vec<String> {
     let results = results.iter().map(|value| format!("{value:.1} {unit}"));
-    [label, sizes]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(results)
-        .collect()
+    [label, sizes].map(str::to_owned).into_iter().chain(results).collect()
 }
 
 fn api_request(socket: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<()> {
@@ -74,21 +68,14 @@ fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64
 fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
     let rootfs = busybox_rootfs(scratch.path());
     let rootfs = rootfs.to_string_lossy();
-    berth
-        .run(&["--host", &engine.host(), "import", &rootfs, "app"])
-        .ok();
+    berth.run(&["--host", &engine.host(), "import", &rootfs, "app"]).ok();
 }
 
 /// Measures starting a registered container while many others run, and an engine boot that restarts them all.
 fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
-    let mut engine = Engine::start_on(
-        berth,
-        &scratch,
-        SUBNET,
-        &["--store", &store.url(), "--stop-containers"],
-    );
+    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--store", &store.url(), "--stop-containers"]);
     import(berth, &engine, &scratch);
     let socket = engine.socket();
     let (mut starts, mut boots, mut existing) = (Vec::new(), Vec::new(), 0);
@@ -97,12 +84,7 @@ fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
         for number in existing..size {
             let body = r#"{"Image":"app","Cmd":["sleep","100000"],"StopSignal":"SIGKILL","ExposedPorts":{"80/tcp":{}},
                 "HostConfig":{"RestartPolicy":{"Name":"always"}}}"#;
-            api_request(
-                &socket,
-                "POST",
-                &format!("/containers/create?name=c{number}"),
-                body,
-            )?;
+            api_request(&socket, "POST", &format!("/containers/create?name=c{number}"), body)?;
             times.push(milliseconds(|| {
                 api_request(&socket, "POST", &format!("/containers/c{number}/start"), "")
             })?);
@@ -132,9 +114,7 @@ fn wait_until_running(socket: &Path, count: usize) -> anyhow::Result<()> {
     loop {
         let response = request_unix_within(socket, "GET", "/info", &[], b"", REQUEST_TIMEOUT)?;
         let info: serde_json::Value = serde_json::from_slice(&response.body)?;
-        let running = info["ContainersRunning"]
-            .as_u64()
-            .context("no number of containers")?;
+        let running = info["ContainersRunning"].as_u64().context("no number of containers")?;
         if running >= count as u64 {
             return Ok(());
         }
@@ -228,12 +208,7 @@ fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
         let script = format!(
             "dd if=/dev/zero bs=1M count={size} 2>/dev/null | busybox tr '\\0' x | busybox fold -w 1000; sleep 2; echo last"
         );
-        let run = |args: &[&str]| {
-            berth
-                .run(&[&["--host", &engine.host()], args].concat())
-                .ok()
-                .to_owned()
-        };
+        let run = |args: &[&str]| berth.run(&[&["--host", &engine.host()], args].concat()).ok().to_owned();
         run(&[
             "run",
             "--name",

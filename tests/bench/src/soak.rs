@@ -110,11 +110,7 @@ fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
     // Each kind of fault rotates through the leader and the followers.
     let leader = cluster.leader();
     let victim = (leader + number / 3) % MEMBERS;
-    let role = if victim == leader {
-        "the leader"
-    } else {
-        "a follower"
-    };
+    let role = if victim == leader { "the leader" } else { "a follower" };
     let kind = match number % 3 {
         0 => {
             cluster.kill(victim);
@@ -182,10 +178,7 @@ fn outcome(watching: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
 /// Runs the soak test for the given number of minutes.
 pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     let minutes: u64 = minutes.parse().context("MINUTES must be a number")?;
-    ensure!(
-        minutes >= MIN_MINUTES,
-        "a soak takes {MIN_MINUTES} minutes at least"
-    );
+    ensure!(minutes >= MIN_MINUTES, "a soak takes {MIN_MINUTES} minutes at least");
     let time = Duration::from_secs(minutes * 60);
     println!(
         "# soak: {MEMBERS} members for {minutes} minutes, {}, {}, a fault every {} s",
@@ -223,9 +216,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     }
     clients.stop();
     for thread in working {
-        thread
-            .join()
-            .map_err(|_| anyhow::anyhow!("a client thread panicked"))?;
+        thread.join().map_err(|_| anyhow::anyhow!("a client thread panicked"))?;
     }
     clients.check_all()?;
     watches.finish(clients.write_last_heartbeat()?)?;
@@ -234,11 +225,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     if let Some(last) = samples.last() {
         print_progress("the end", last, &clients, &watches);
     }
-    ensure!(
-        clients.lost() == 0,
-        "{} acknowledged writes were lost",
-        clients.lost()
-    );
+    ensure!(clients.lost() == 0, "{} acknowledged writes were lost", clients.lost());
     check_growth(&samples, time)
 }
 

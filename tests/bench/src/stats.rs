@@ -19,12 +19,7 @@ pub(crate) fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
 pub(crate) fn cpu_seconds(process: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // The command name in parentheses may contain spaces, so count fields after it.
-    let fields: Vec<&str> = text
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
+    let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| {
         fields
             .get(at)
@@ -62,8 +57,7 @@ pub(crate) fn drop_page_cache(path: &str) -> std::io::Result<()> {
 }
 
 fn mebibytes(process: u32, field: &str) -> f64 {
-    let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))
-        .unwrap_or_default();
+    let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").trim().parse::<f64>().ok());
     kibibytes.unwrap_or(0.0) / 1024.0

@@ -31,13 +31,8 @@ pub(crate) fn fill(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
                 scope.spawn(move || -> anyhow::Result<()> {
                     for number in (writer..keys).step_by(16) {
                         let target = format!("/v2/keys/fill/{}/{number}", number % 100);
-                        let response = request(
-                            address,
-                            "PUT",
-                            &target,
-                            &form,
-                            format!("value={number:064}").as_bytes(),
-                        )?;
+                        let response =
+                            request(address, "PUT", &target, &form, format!("value={number:064}").as_bytes())?;
                         anyhow::ensure!(response.status == 201, "{target}: {}", response.text());
                     }
                     Ok(())
@@ -128,10 +123,7 @@ fn fan_out(berth: &Berth) -> anyhow::Result<()> {
             format!("{:.0}", ours.per_second),
             format!("{:.0}", theirs.per_second),
             format!("{:.2}x", ours.per_second / theirs.per_second),
-            format!(
-                "{:.3} / {:.3}",
-                ours.cpu_per_ten_thousand, theirs.cpu_per_ten_thousand
-            ),
+            format!("{:.3} / {:.3}", ours.cpu_per_ten_thousand, theirs.cpu_per_ten_thousand),
             format!("{:.2}", ours.cpu_per_ten_thousand / theirs.cpu_per_ten_thousand),
         ]);
     }

@@ -61,11 +61,7 @@ const LOADS: [Load; 3] = [ranges, puts, events];
 
 impl Contender {
     /// Takes the measurements that do not depend on machine speed, and starts members for the rest.
-    fn new(
-        name: String,
-        start: impl Fn(Scratch) -> SingleMember,
-        downtime: f64,
-    ) -> anyhow::Result<Contender> {
+    fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<Contender> {
         let code = mapped_code(start(Scratch::new()).process)?;
         code.iter().try_for_each(|path| drop_page_cache(path))?;
         let others = [memory(&start(Scratch::new()))?, vec![downtime]].concat();
@@ -94,11 +90,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             scratch,
         }
     };
-    let mut all = vec![Contender::new(
-        "Berth".to_owned(),
-        start,
-        berth_downtime(&berth)?,
-    )?];
+    let mut all = vec![Contender::new("Berth".to_owned(), start, berth_downtime(&berth)?)?];
     let start = |scratch| {
         let etcd = Etcd::start(&scratch);
         SingleMember {
@@ -184,11 +176,7 @@ fn put(key: String) -> PutRequest {
 fn requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
     let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
     std::fs::write(&body, berth_grpc::framed(request))?;
-    let (done_before, cpu_before, started) = (
-        successful_calls(address, method)?,
-        cpu_seconds(process),
-        Instant::now(),
-    );
+    let (done_before, cpu_before, started) = (successful_calls(address, method)?, cpu_seconds(process), Instant::now());
     let load = Command::new("h2load")
         .args(["-t1", "-c", CONNECTIONS, "-D", &seconds().to_string()])
         .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])

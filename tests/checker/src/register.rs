@@ -137,9 +137,7 @@ impl Op {
     fn change_index(&self) -> Option<u64> {
         match self.response {
             CallResult::Done { modified, .. } => Some(modified),
-            CallResult::Found(_) | CallResult::Missing | CallResult::CompareFailed | CallResult::Exists => {
-                None
-            }
+            CallResult::Found(_) | CallResult::Missing | CallResult::CompareFailed | CallResult::Exists => None,
         }
     }
 
@@ -276,11 +274,7 @@ impl Search {
         }
         let first = frame.next;
         // Changes must be linearized in index order.
-        let next_change = self
-            .by_change
-            .iter()
-            .next()
-            .and_then(|op| self.ops[op].change_index());
+        let next_change = self.by_change.iter().next().and_then(|op| self.ops[op].change_index());
         for at in candidates.iter().copied().filter(|at| *at >= first) {
             let op = self.ops[at];
             frame.next = at + 1;
@@ -357,15 +351,8 @@ impl State {
             CallResult::CompareFailed => {
                 let cell = self.cell?;
                 match call {
-                    Call::Swap { prev, .. } | Call::CompareDelete(prev) => {
-                        (!cell.meets(prev)).then_some(self)
-                    }
-                    Call::Read
-                    | Call::Set(_)
-                    | Call::Create(_)
-                    | Call::Update(_)
-                    | Call::Delete
-                    | Call::Expire => None,
+                    Call::Swap { prev, .. } | Call::CompareDelete(prev) => (!cell.meets(prev)).then_some(self),
+                    Call::Read | Call::Set(_) | Call::Create(_) | Call::Update(_) | Call::Delete | Call::Expire => None,
                 }
             }
             CallResult::Done { modified, prev } => self.after_done(call, modified, prev),
@@ -382,10 +369,7 @@ impl State {
             Call::Set(value) => Some(written(value)),
             Call::Create(value) => prev.is_none().then(|| Some(written(value)))?,
             Call::Update(value) => prev.map(|_| Some(written(value)))?,
-            Call::Swap {
-                value,
-                prev: expected,
-            } => prev?.meets(expected).then(|| Some(written(value)))?,
+            Call::Swap { value, prev: expected } => prev?.meets(expected).then(|| Some(written(value)))?,
             Call::Delete | Call::Expire => prev.map(|_| None)?,
             Call::CompareDelete(expected) => prev?.meets(expected).then_some(None)?,
         };

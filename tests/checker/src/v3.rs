@@ -197,9 +197,7 @@ impl Record {
             let is_compacted = event.previous.is_none() && event.revision <= self.compacted;
             let is_correct = (event.previous == before || is_compacted)
                 && event.is_create == (before.is_none() && event.value.is_some());
-            require(is_correct, Rule::Watch, || {
-                format!("{event:?} follows {before:?}")
-            })
+            require(is_correct, Rule::Watch, || format!("{event:?} follows {before:?}"))
         })
     }
 
@@ -221,9 +219,7 @@ impl Record {
             let keys: Vec<_> = events.iter().map(|event| (event.key, event.value)).collect();
             let twins = [(key, value), (key | TWIN, value)];
             let is_atomic = keys == twins[..if key & LEASED == 0 { 2 } else { 1 }];
-            require(is_atomic, Rule::Watch, || {
-                format!("partial transaction: {events:?}")
-            })?;
+            require(is_atomic, Rule::Watch, || format!("partial transaction: {events:?}"))?;
             if key & LEASED != 0 && value.is_none() {
                 let promised = self.min_lease_expiry.get(&(key & !LEASED)).copied().unwrap_or(0);
                 require(*first_seen >= promised, Rule::Lease, || {
@@ -296,9 +292,7 @@ fn check_response(op: &RecordedCall, history: &History, cells: &Cells) -> Result
                 Rule::History,
             )
         }
-        (call, CallOutcome::Swapped(revision)) => {
-            (call != Call::Get && modified(revision) == 0, Rule::Linearizable)
-        }
+        (call, CallOutcome::Swapped(revision)) => (call != Call::Get && modified(revision) == 0, Rule::Linearizable),
     };
     require(fits, rule, || format!("{op:?} does not fit the history"))
 }
@@ -316,8 +310,7 @@ mod tests {
             is_create: previous.is_none(),
             previous,
         };
-        let twins =
-            |revision, value, previous| [1, 1 | TWIN].map(|key| event(revision, key, Some(value), previous));
+        let twins = |revision, value, previous| [1, 1 | TWIN].map(|key| event(revision, key, Some(value), previous));
         let leased = [
             event(4, LEASED | 7, Some(12), None),
             event(5, LEASED | 7, None, Some((12, 4))),
@@ -377,10 +370,7 @@ mod tests {
                 },
                 Rule::Watch,
             ),
-            (
-                |record| record.calls[1].outcome = CallOutcome::Rejected,
-                Rule::History,
-            ),
+            (|record| record.calls[1].outcome = CallOutcome::Rejected, Rule::History),
             (
                 |record| record.calls[2].outcome = CallOutcome::Swapped(3),
                 Rule::History,
@@ -398,11 +388,7 @@ mod tests {
         for (number, (mutate, rule)) in faults.into_iter().enumerate() {
             let mut record = valid_record();
             mutate(&mut record);
-            assert_eq!(
-                record.check().map_err(|(rule, _)| rule),
-                Err(rule),
-                "fault {number}"
-            );
+            assert_eq!(record.check().map_err(|(rule, _)| rule), Err(rule), "fault {number}");
         }
     }
 }

@@ -112,13 +112,7 @@ pub(super) fn render(cases: &[Case]) -> String {
     let mut text = String::new();
     for case in cases {
         if !case.comments.is_empty() {
-            write!(
-                text,
-                "{}{}",
-                if text.is_empty() { "" } else { "===\n" },
-                case.comments
-            )
-            .unwrap();
+            write!(text, "{}{}", if text.is_empty() { "" } else { "===\n" }, case.comments).unwrap();
         }
         writeln!(text, "=== {}", case.title).unwrap();
         if !case.flags.is_empty() {
@@ -194,10 +188,7 @@ impl Case {
 
     /// The expected result for a builder.
     pub(super) fn expected(&self, builder: Builder) -> &str {
-        let berth = self
-            .berth
-            .as_ref()
-            .map_or(self.dockerd.as_str(), |(_, result)| result);
+        let berth = self.berth.as_ref().map_or(self.dockerd.as_str(), |(_, result)| result);
         match builder {
             Builder::Dockerd => &self.dockerd,
             Builder::Berth => berth,
@@ -209,14 +200,9 @@ impl Case {
     pub(super) fn error_has_line_number(&self) -> bool {
         let output = self.expected(Builder::Berth);
         let is_number = |text: &str| text.starts_with(|letter: char| letter.is_ascii_digit());
-        let mut after = output
-            .split("Dockerfile:")
-            .chain(output.split("on line "))
-            .skip(1);
+        let mut after = output.split("Dockerfile:").chain(output.split("on line ")).skip(1);
         !output.starts_with("= ")
-            || ERRORS_WITHOUT_LINE
-                .iter()
-                .any(|elsewhere| output.contains(elsewhere))
+            || ERRORS_WITHOUT_LINE.iter().any(|elsewhere| output.contains(elsewhere))
             || after.any(is_number)
     }
 

@@ -118,8 +118,7 @@ impl Store {
     pub fn start_at(berth: &Berth, data: &Path, listen: &str, extra_flags: &[&str]) -> Self {
         let log = data.with_extension("log");
         let extra_flags: Vec<String> = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let log_offset =
-            std::fs::metadata(&log).map_or(0, |metadata| usize::try_from(metadata.len()).unwrap());
+        let log_offset = std::fs::metadata(&log).map_or(0, |metadata| usize::try_from(metadata.len()).unwrap());
         let mut process = Self::spawn(berth, data, &log, listen, &extra_flags);
         let address = first_address(&wait_ready(&mut process, log_offset, "client"));
         Self {
@@ -133,8 +132,7 @@ impl Store {
     }
 
     fn spawn(berth: &Berth, data: &Path, log: &Path, listen: &str, extra_flags: &[String]) -> Process {
-        let mut command =
-            berth.command(&["store", "--listen-client", listen, "--listen-peer", "127.0.0.1:0"]);
+        let mut command = berth.command(&["store", "--listen-client", listen, "--listen-peer", "127.0.0.1:0"]);
         command.arg("--data-dir").arg(data).args(extra_flags);
         Process::start(&mut command, log)
     }
@@ -235,11 +233,7 @@ impl Engine {
         let (name, subnet) = (scratch.name(), subnet.to_owned());
         let split = std::env::var_os(FORCE_PRIVILEGE_SPLIT_ENV).map(|_| &PRIVILEGE_SPLIT_FLAG);
         let split = split.filter(|flag| !extra_flags.contains(flag));
-        let extra_flags: Vec<String> = extra_flags
-            .iter()
-            .chain(split)
-            .map(|flag| (*flag).to_owned())
-            .collect();
+        let extra_flags: Vec<String> = extra_flags.iter().chain(split).map(|flag| (*flag).to_owned()).collect();
         let path = scratch.path().to_path_buf();
         let process = Self::spawn(berth, &path, &name, &subnet, &extra_flags);
         // Construct the value before waiting, so that `Drop` cleans up after an engine that never becomes ready.
@@ -355,13 +349,7 @@ impl Engine {
             .chain(["--stop-containers".to_owned()])
             .collect();
         let log_offset = self.process.output().len();
-        self.process = Self::spawn(
-            &self.berth,
-            &self.scratch_path,
-            &self.name,
-            &self.subnet,
-            &extra_flags,
-        );
+        self.process = Self::spawn(&self.berth, &self.scratch_path, &self.name, &self.subnet, &extra_flags);
         let ready = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             wait_ready(&mut self.process, log_offset, "socket")
         }));

@@ -216,11 +216,7 @@ impl Cluster {
 
     /// Like `prepare`, with a custom (network namespace, client address, peer address).
     #[must_use]
-    pub fn prepare_at(
-        &mut self,
-        scratch: &Scratch,
-        endpoint: (Option<String>, SocketAddr, SocketAddr),
-    ) -> usize {
+    pub fn prepare_at(&mut self, scratch: &Scratch, endpoint: (Option<String>, SocketAddr, SocketAddr)) -> usize {
         let (namespace, client, peer) = endpoint;
         let name = format!("m{}", self.members.len());
         self.members.push(Member {
@@ -268,12 +264,7 @@ impl Cluster {
 
     /// Starts a prepared member with `--initial-cluster-state existing`.
     pub fn start_joining(&mut self, index: usize, initial: &str, extra_flags: &[&str]) {
-        let flags = [
-            "--initial-cluster",
-            initial,
-            "--initial-cluster-state",
-            "existing",
-        ];
+        let flags = ["--initial-cluster", initial, "--initial-cluster-state", "existing"];
         let flags = flags.iter().chain(extra_flags);
         self.members[index].bootstrap_flags = flags.map(|flag| (*flag).to_owned()).collect();
         self.spawn(index);
@@ -349,15 +340,7 @@ impl Cluster {
     /// Fetches a member's `/v2/stats/self`.
     #[must_use]
     pub fn stats(&self, index: usize) -> Option<Value> {
-        let response = request_within(
-            self.client(index),
-            "GET",
-            "/v2/stats/self",
-            &[],
-            b"",
-            PROBE_TIMEOUT,
-        )
-        .ok()?;
+        let response = request_within(self.client(index), "GET", "/v2/stats/self", &[], b"", PROBE_TIMEOUT).ok()?;
         serde_json::from_slice(&response.body).ok()
     }
 
@@ -370,17 +353,11 @@ impl Cluster {
                 if running { self.stats(index) } else { None }
             })
             .collect();
-        let leader = stats.iter().position(|stats| {
-            stats
-                .as_ref()
-                .is_some_and(|stats| stats["state"] == "StateLeader")
-        })?;
+        let leader = stats
+            .iter()
+            .position(|stats| stats.as_ref().is_some_and(|stats| stats["state"] == "StateLeader"))?;
         let id = &stats[leader].as_ref()?["id"];
-        let follows = |stats: &&Option<Value>| {
-            stats
-                .as_ref()
-                .is_some_and(|stats| stats["leaderInfo"]["leader"] == *id)
-        };
+        let follows = |stats: &&Option<Value>| stats.as_ref().is_some_and(|stats| stats["leaderInfo"]["leader"] == *id);
         (stats.iter().filter(follows).count() > self.current_members().len() / 2).then_some(leader)
     }
 
@@ -399,8 +376,7 @@ impl Cluster {
     /// If the member is not healthy before the timeout.
     pub fn wait_healthy(&self, index: usize) {
         until("a healthy member", START_TIMEOUT, || {
-            let response =
-                request_within(self.client(index), "GET", "/health", &[], b"", PROBE_TIMEOUT).ok()?;
+            let response = request_within(self.client(index), "GET", "/health", &[], b"", PROBE_TIMEOUT).ok()?;
             (response.status == 200).then_some(())
         });
     }
@@ -420,11 +396,7 @@ impl Cluster {
     /// # Panics
     /// When the member is not running.
     pub fn kill(&mut self, index: usize) {
-        self.members[index]
-            .process
-            .take()
-            .expect("a running member")
-            .kill();
+        self.members[index].process.take().expect("a running member").kill();
     }
 
     /// Stops a member with SIGTERM and expects a clean exit.
@@ -434,11 +406,7 @@ impl Cluster {
     pub fn stop(&mut self, index: usize) {
         let mut process = self.members[index].process.take().expect("a running member");
         let status = process.stop();
-        assert!(
-            status.success(),
-            "a member exited with {status}:\n{}",
-            process.output()
-        );
+        assert!(status.success(), "a member exited with {status}:\n{}", process.output());
     }
 
     /// Starts a member again with the same flags.

@@ -111,9 +111,7 @@ impl Disk {
             let mut size = std::fs::metadata(&path).map_or(0, |file| file.len());
             loop {
                 let mut command = Command::new("fallocate");
-                command
-                    .args(["-o", &size.to_string(), "-l", chunk_size])
-                    .arg(&path);
+                command.args(["-o", &size.to_string(), "-l", chunk_size]).arg(&path);
                 if run(&mut command, COMMAND_TIMEOUT).code != 0 {
                     break;
                 }
@@ -168,11 +166,7 @@ impl Disk {
         // Data that is only in the file system's cache is not in the image file.
         run_ok(
             "cp",
-            &[
-                "--sparse=always",
-                path_str(&from),
-                path_str(&self.numbered_image()),
-            ],
+            &["--sparse=always", path_str(&from), path_str(&self.numbered_image())],
         );
     }
 

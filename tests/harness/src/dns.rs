@@ -58,9 +58,7 @@ fn build_response(zone: &Zone, query: &[u8]) -> Option<Vec<u8>> {
     let record_type = u16::from_be_bytes([*query.get(offset)?, *query.get(offset + 1)?]);
     let question = query.get(12..offset + 4)?;
     let name = labels.join(".");
-    let records = zone
-        .get(&(name.clone(), record_type))
-        .map_or(&[][..], Vec::as_slice);
+    let records = zone.get(&(name.clone(), record_type)).map_or(&[][..], Vec::as_slice);
     let known = zone.keys().any(|(known, _)| *known == name);
     let mut out = query[..2].to_vec();
     // Flags: response, authoritative, recursion desired and available; NXDOMAIN for unknown names.

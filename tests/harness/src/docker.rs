@@ -47,9 +47,7 @@ impl DockerCli {
     pub fn inspect(&self, container: &str, pointer: &str) -> String {
         let socket = Path::new(self.host.trim_start_matches("unix://"));
         let target = format!("/containers/{container}/json");
-        let document = crate::request_unix(socket, "GET", &target, &[], b"")
-            .unwrap()
-            .json();
+        let document = crate::request_unix(socket, "GET", &target, &[], b"").unwrap().json();
         let value = document
             .pointer(pointer)
             .unwrap_or_else(|| panic!("no {pointer} in {document}"));
@@ -109,11 +107,7 @@ fn find_docker_binaries() -> Vec<(PathBuf, String)> {
         let version_text = version_output(&program);
         let version = version_text.split_whitespace().nth(2).unwrap_or_default();
         // Debian adds its own suffix to the version.
-        let version = version
-            .trim_end_matches(',')
-            .split('+')
-            .next()
-            .unwrap_or_default();
+        let version = version.trim_end_matches(',').split('+').next().unwrap_or_default();
         if !version.is_empty() && installed.iter().all(|(_, other)| other != version) {
             installed.push((program, version.to_owned()));
         }

@@ -96,11 +96,7 @@ impl Dockerd {
             .arg("--log-level=error");
         let mut process = Process::start(&mut command, &dir.join("log"));
         until("dockerd to respond", START_TIMEOUT, || {
-            assert!(
-                process.exit_status().is_none(),
-                "dockerd exited:\n{}",
-                process.output()
-            );
+            assert!(process.exit_status().is_none(), "dockerd exited:\n{}", process.output());
             request_unix(&socket, "GET", "/_ping", &[], b"")
                 .ok()
                 .filter(|response| response.status == 200)
@@ -199,16 +195,11 @@ impl Drop for Dockerd {
             if let Ok(id) = name
                 && String::from_utf8_lossy(&command).contains(&dir)
             {
-                let _ =
-                    nix::sys::signal::kill(nix::unistd::Pid::from_raw(id), nix::sys::signal::Signal::SIGKILL);
+                let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(id), nix::sys::signal::Signal::SIGKILL);
             }
         }
         unmount_below(&spawned.dir);
-        for controller in std::fs::read_dir("/sys/fs/cgroup")
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        for controller in std::fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten() {
             let _ = std::fs::remove_dir(controller.path().join(&spawned.cgroup));
         }
     }

@@ -77,10 +77,7 @@ fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cluster
     command
         .args(["--enable-v2=true", "--logger=zap", "--log-level=error"])
         .arg(format!("--name={name}"))
-        .arg(format!(
-            "--data-dir={}",
-            scratch.join(format!("etcd-{name}")).display()
-        ))
+        .arg(format!("--data-dir={}", scratch.join(format!("etcd-{name}")).display()))
         .arg(format!("--listen-client-urls={client_url}"))
         .arg(format!("--advertise-client-urls={client_url}"))
         .arg(format!("--listen-peer-urls={peer_url}"))
@@ -160,9 +157,7 @@ impl EtcdCluster {
                         b"",
                         Duration::from_secs(3),
                     );
-                    response.is_ok_and(|response| {
-                        response.status == 200 && response.json()["state"] == "StateLeader"
-                    })
+                    response.is_ok_and(|response| response.status == 200 && response.json()["state"] == "StateLeader")
                 })
         })
     }

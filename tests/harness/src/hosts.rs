@@ -7,9 +7,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
-use crate::{
-    Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app, run, until,
-};
+use crate::{Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app, run, until};
 
 /// Timeout for a host to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -181,9 +179,7 @@ impl Hosts {
         self.hosts[usize::from(index)].process = Some(process);
         until(&format!("the engine of {name}"), START_TIMEOUT, || {
             let text = self.log(index);
-            let ready = text
-                .get(log_offset..)
-                .is_some_and(|text| text.contains("engine ready"));
+            let ready = text.get(log_offset..).is_some_and(|text| text.contains("engine ready"));
             ready.then_some(())
         });
     }
@@ -205,8 +201,7 @@ impl Hosts {
         self.lan.isolate(index);
         self.process(index).kill();
         for pid in pids {
-            nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL)
-                .unwrap();
+            nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
         }
     }
 

@@ -42,8 +42,7 @@ impl Response {
     /// If the body is not valid JSON.
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.body)
-            .unwrap_or_else(|error| panic!("not JSON ({error}): {}", self.text()))
+        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("not JSON ({error}): {}", self.text()))
     }
 }
 
@@ -105,11 +104,7 @@ impl Stream {
         let mut reader = BufReader::new(socket);
         let head = read_headers(&mut reader)?;
         let chunked = head.header("transfer-encoding") == Some("chunked");
-        Ok(Self {
-            reader,
-            chunked,
-            head,
-        })
+        Ok(Self { reader, chunked, head })
     }
 
     /// The next chunk of the body; `None` at its end.
@@ -207,9 +202,7 @@ impl Connection {
     /// When there is no response.
     pub fn request(&mut self, method: &str, target: &str) -> Response {
         self.0
-            .write_all(
-                format!("{method} {target} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n").as_bytes(),
-            )
+            .write_all(format!("{method} {target} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n").as_bytes())
             .unwrap();
         read_response(&self.0, method).unwrap()
     }
@@ -258,10 +251,7 @@ fn read_response(socket: impl Read, method: &str) -> std::io::Result<Response> {
             }
             response.body.extend_from_slice(&data[..size]);
         }
-    } else if let Some(length) = response
-        .header("content-length")
-        .and_then(|text| text.parse().ok())
-    {
+    } else if let Some(length) = response.header("content-length").and_then(|text| text.parse().ok()) {
         let mut data = vec![0; length];
         reader.read_exact(&mut data)?;
         response.body = data;

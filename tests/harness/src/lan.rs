@@ -50,9 +50,7 @@ fn run_in_netns<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T 
             nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
             work()
         });
-        thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
@@ -81,10 +79,7 @@ impl Lan {
                 lan.host(host)
             )
         });
-        run_ip_batch(
-            &["-n", &bridge],
-            setup.map(str::to_owned).into_iter().chain(links),
-        );
+        run_ip_batch(&["-n", &bridge], setup.map(str::to_owned).into_iter().chain(links));
         for host in 0..hosts {
             let address = format!("addr add {}/24 dev eth0", lan.address(host));
             run_ip_batch(
@@ -183,10 +178,7 @@ impl Lan {
     pub fn throttle_egress(&self, host: u8, kilobits: u32) {
         let namespace = self.host(host);
         let shape = format!("tbf rate {kilobits}kbit burst 8kb latency 500ms");
-        run_ok(
-            "tc",
-            &format!("-n {namespace} qdisc replace dev eth0 root {shape}"),
-        );
+        run_ok("tc", &format!("-n {namespace} qdisc replace dev eth0 root {shape}"));
     }
 
     /// Limits a host's incoming bandwidth in kbit/s, with a 500 ms queue.
@@ -196,10 +188,7 @@ impl Lan {
     pub fn throttle_ingress(&self, host: u8, kilobits: u32) {
         let bridge = self.bridge_namespace();
         let shape = format!("tbf rate {kilobits}kbit burst 64kb latency 500ms");
-        run_ok(
-            "tc",
-            &format!("-n {bridge} qdisc replace dev v{host} root {shape}"),
-        );
+        run_ok("tc", &format!("-n {bridge} qdisc replace dev v{host} root {shape}"));
     }
 
     /// Removes packet loss and egress throttling from a host's link.
@@ -222,10 +211,7 @@ impl Lan {
             // The flush fails if traffic recreates ARP entries as fast as they are removed. That is harmless:
             // the new entries are correct.
             let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host(from));
-            run(
-                Command::new("ip").args(arguments.split_whitespace()),
-                COMMAND_TIMEOUT,
-            );
+            run(Command::new("ip").args(arguments.split_whitespace()), COMMAND_TIMEOUT);
         }
     }
 }

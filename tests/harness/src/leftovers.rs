@@ -24,11 +24,7 @@ impl Leftovers {
         {
             record("mount", line);
         }
-        for entry in std::fs::read_dir("/sys/class/net")
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        for entry in std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten() {
             record("interface", &entry.file_name().to_string_lossy());
         }
         walk_cgroups(Path::new("/sys/fs/cgroup"), 3, &mut record);

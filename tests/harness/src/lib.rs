@@ -37,9 +37,7 @@ pub use lan::Lan;
 pub use leftovers::Leftovers;
 pub use process::{CommandOutput, Process, run};
 pub use pty::PtyClient;
-pub use reference_programs::{
-    reference_client_path, reference_command, reference_version, set_reference_root,
-};
+pub use reference_programs::{reference_client_path, reference_command, reference_version, set_reference_root};
 pub use registry::{ProxyRules, Registry, RegistryProxy};
 pub use rootfs::{busybox_rootfs, import_app, tools_rootfs};
 pub use saved_images::{SavedImage, SavedImages};

@@ -91,10 +91,7 @@ impl Process {
 }
 
 impl Drop for Process {
-    #[allow(
-        clippy::print_stdout,
-        reason = "the test runner shows the output of failed tests"
-    )]
+    #[allow(clippy::print_stdout, reason = "the test runner shows the output of failed tests")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             let status = self.child.try_wait();
@@ -125,11 +122,7 @@ impl CommandOutput {
     /// # Panics
     /// When the command failed.
     pub fn ok(&self) -> &str {
-        assert_eq!(
-            self.code, 0,
-            "the command failed:\n{}{}",
-            self.stdout, self.stderr
-        );
+        assert_eq!(self.code, 0, "the command failed:\n{}{}", self.stdout, self.stderr);
         self.stdout.trim_end_matches('\n')
     }
 
@@ -182,6 +175,5 @@ pub fn run(command: &mut Command, timeout: Duration) -> CommandOutput {
 fn exits_within(child: &Child, timeout: Duration) -> bool {
     let process = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty()).unwrap();
     let timeout = timeout.try_into().unwrap();
-    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout))).unwrap()
-        > 0
+    rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout))).unwrap() > 0
 }

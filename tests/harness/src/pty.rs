@@ -121,9 +121,7 @@ impl PtyClient {
     pub fn resize(&self, rows: u16, columns: u16) {
         let (rows, columns) = (rows.to_string(), columns.to_string());
         let mut stty = Command::new("stty");
-        stty.arg("-F")
-            .arg(&self.slave)
-            .args(["rows", &rows, "cols", &columns]);
+        stty.arg("-F").arg(&self.slave).args(["rows", &rows, "cols", &columns]);
         run(&mut stty, TIMEOUT).ok();
     }
 

@@ -55,10 +55,7 @@ pub fn reference_client_path(path: &str) -> PathBuf {
 /// If the program prints no version.
 #[must_use]
 pub fn reference_version(program: &str) -> String {
-    let output = run(
-        reference_command(program).arg("--version"),
-        Duration::from_secs(20),
-    );
+    let output = run(reference_command(program).arg("--version"), Duration::from_secs(20));
     let mut tokens = output.stdout.split_whitespace();
     let version = tokens.find(|token| token.starts_with(|letter: char| letter.is_ascii_digit()));
     let version = version.unwrap_or_else(|| panic!("{program} prints no version: {output:?}"));

@@ -188,11 +188,7 @@ impl RequestHead {
             };
             headers.push((name.to_ascii_lowercase(), value.to_owned()));
         }
-        Some(Self {
-            method,
-            path,
-            headers,
-        })
+        Some(Self { method, path, headers })
     }
 
     fn header(&self, wanted: &str) -> Option<&str> {
@@ -210,11 +206,7 @@ fn write_response(socket: &mut TcpStream, status: &str, headers: &str, body: &st
 }
 
 /// Handles the requests that the proxy does not forward to the registry; returns `None` for the others.
-fn respond_locally(
-    socket: &mut TcpStream,
-    request: &RequestHead,
-    rules: &ProxyRules,
-) -> Option<std::io::Result<()>> {
+fn respond_locally(socket: &mut TcpStream, request: &RequestHead, rules: &ProxyRules) -> Option<std::io::Result<()>> {
     if let Some((status, message)) = &rules.reject_all {
         let body = format!(r#"{{"errors":[{{"code":"TOOMANYREQUESTS","message":"{message}"}}]}}"#);
         return Some(write_response(socket, &format!("{status} No"), "", &body));
@@ -275,8 +267,7 @@ fn handle_connection(
     }
     let has_token = request.header("authorization") == Some(&format!("Bearer {TOKEN}"));
     if rules.token.is_some() && !has_token && !is_redirected {
-        let challenge =
-            format!("WWW-Authenticate: Bearer realm=\"http://{proxy_address}/token\",service=\"gate\"\r\n");
+        let challenge = format!("WWW-Authenticate: Bearer realm=\"http://{proxy_address}/token\",service=\"gate\"\r\n");
         return write_response(
             &mut socket,
             "401 Unauthorized",
@@ -300,14 +291,7 @@ fn handle_connection(
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
         state.rules.truncate_blobs = Some((bytes, times - 1));
     }
-    forward(
-        socket,
-        reader,
-        &request,
-        &path,
-        registry,
-        limit.map(|(bytes, _)| bytes),
-    )
+    forward(socket, reader, &request, &path, registry, limit.map(|(bytes, _)| bytes))
 }
 
 /// Forwards the POST that starts an upload and rewrites its `Location`, so that the upload continues at the
@@ -333,11 +317,7 @@ fn issue_token(socket: &mut TcpStream, request: &RequestHead, rules: &ProxyRules
     let credentials = rules.token.clone().flatten();
     let is_authorized = credentials.is_none_or(|(user, password)| {
         let encoded = Command::new("sh")
-            .args([
-                "-c",
-                "printf %s \"$0\" | base64 -w0",
-                &format!("{user}:{password}"),
-            ])
+            .args(["-c", "printf %s \"$0\" | base64 -w0", &format!("{user}:{password}")])
             .output();
         let encoded = encoded.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         request.header("authorization") == Some(&format!("Basic {}", encoded.unwrap_or_default()))
@@ -371,10 +351,7 @@ fn forward(
     let mut client = &socket;
     match limit {
         None => drop(std::io::copy(&mut upstream, &mut client)?),
-        Some(limit) => drop(std::io::copy(
-            &mut (&mut upstream).take(limit as u64),
-            &mut client,
-        )?),
+        Some(limit) => drop(std::io::copy(&mut (&mut upstream).take(limit as u64), &mut client)?),
     }
     drop(upstream.shutdown(Shutdown::Both));
     socket.shutdown(Shutdown::Both)
@@ -388,11 +365,7 @@ fn send_upstream(
     registry: SocketAddr,
 ) -> std::io::Result<TcpStream> {
     let mut upstream = TcpStream::connect(registry)?;
-    write!(
-        upstream,
-        "{} {path} HTTP/1.1\r\nConnection: close\r\n",
-        request.method
-    )?;
+    write!(upstream, "{} {path} HTTP/1.1\r\nConnection: close\r\n", request.method)?;
     for (name, value) in &request.headers {
         // Strip the proxy's bearer token, which the registry does not know.
         let is_proxy_token = name == "authorization" && value.starts_with("Bearer ");

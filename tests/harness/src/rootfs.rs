@@ -13,9 +13,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The busybox applets that the tests use.
 const APPLETS: &[&str] = &[
-    "cat", "chmod", "dd", "echo", "env", "false", "grep", "head", "hostname", "httpd", "id", "ip", "ls",
-    "mkdir", "mknod", "mount", "nc", "ping", "ps", "seq", "sh", "sleep", "sync", "tail", "touch", "true",
-    "umount", "wget",
+    "cat", "chmod", "dd", "echo", "env", "false", "grep", "head", "hostname", "httpd", "id", "ip", "ls", "mkdir",
+    "mknod", "mount", "nc", "ping", "ps", "seq", "sh", "sleep", "sync", "tail", "touch", "true", "umount", "wget",
 ];
 
 /// Writes `rootfs.tar` into `dir` and returns its path.
@@ -73,13 +72,8 @@ pub fn busybox_rootfs(dir: &Path) -> PathBuf {
 /// If the import fails.
 pub fn import_app(dir: &Path, socket: &Path) {
     let archive = std::fs::read(busybox_rootfs(dir)).unwrap();
-    let response =
-        crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
-    assert!(
-        response.text().contains(r#""status":"sha256:"#),
-        "{}",
-        response.text()
-    );
+    let response = crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
+    assert!(response.text().contains(r#""status":"sha256:"#), "{}", response.text());
 }
 
 /// Writes `tools.tar` into `dir`: all busybox applets, and the script `tools` linked under each of `names` in
@@ -139,9 +133,7 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
         .lines()
         .filter(|name| *name != "busybox" && !names.contains(name));
     let applets = applets.map(|name| (format!("bin/{name}"), "busybox"));
-    let tools = names
-        .iter()
-        .map(|name| (format!("usr/local/bin/{name}"), "tools"));
+    let tools = names.iter().map(|name| (format!("usr/local/bin/{name}"), "tools"));
     // Link `bash` and `env` at the paths that shebang lines use.
     let tools = tools.chain([
         ("bin/bash".to_owned(), "/usr/local/bin/bash"),

@@ -176,9 +176,7 @@ fn read_layer(path: &Path) -> FileTree {
             // A hard link gets the description of its target.
             (EntryType::Link, Some(link)) => {
                 let link = format!("/{}", link.trim_start_matches("./").trim_matches('/'));
-                tree.get(&link)
-                    .cloned()
-                    .unwrap_or_else(|| format!("link to {link}"))
+                tree.get(&link).cloned().unwrap_or_else(|| format!("link to {link}"))
             }
             (EntryType::Directory, _) => format!("directory {mode_and_owner}"),
             (EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse, _) => {

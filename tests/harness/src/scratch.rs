@@ -47,9 +47,7 @@ impl Scratch {
     /// If the directory cannot be created.
     #[must_use]
     pub fn new_in(directory: &Path) -> Self {
-        let new = tempfile::Builder::new()
-            .prefix("berth-test-")
-            .tempdir_in(directory);
+        let new = tempfile::Builder::new().prefix("berth-test-").tempdir_in(directory);
         // Skip subnets that are in use: killed tests leave their bridges behind.
         let number = std::iter::repeat_with(|| COUNT.fetch_add(1, Ordering::Relaxed))
             .take(SUBNETS as usize)

@@ -60,10 +60,6 @@ fn poll<T>(
         let backoff = (start.elapsed() / BACKOFF_DIVISOR)
             .min(check_duration * max_sleep_factor)
             .min(MAX_BACKOFF);
-        std::thread::sleep(
-            MIN_POLL_INTERVAL
-                .max(check_duration * MIN_SLEEP_FACTOR)
-                .max(backoff),
-        );
+        std::thread::sleep(MIN_POLL_INTERVAL.max(check_duration * MIN_SLEEP_FACTOR).max(backoff));
     }
 }

@@ -62,9 +62,8 @@ impl World {
     /// address at once cannot find each other (`docs/CLUSTER.md`).
     fn knows_a_member(&self, host_index: u8) -> bool {
         let rows = self.host_rows(host_index).unwrap_or_default();
-        let is_member = |row: &&Value| {
-            row["host"]["is_member"] == true && row["host"]["name"] != format!("host{host_index}")
-        };
+        let is_member =
+            |row: &&Value| row["host"]["is_member"] == true && row["host"]["name"] != format!("host{host_index}");
         let members: Vec<&Value> = rows.iter().filter(is_member).collect();
         let is_current = |row: &&Value| {
             self.addresses
@@ -91,11 +90,7 @@ impl World {
             .iter()
             .filter(|process| process.host == host_index)
         {
-            process
-                .keeper()
-                .into_iter()
-                .chain([process.pid])
-                .for_each(kill_process);
+            process.keeper().into_iter().chain([process.pid]).for_each(kill_process);
         }
         self.powered_off.insert(host_index);
     }
@@ -127,27 +122,21 @@ impl World {
             (self.query(via, LOCAL_SOCKET, &["set", "repaired", "yes"]).code == 0).then_some(())
         });
         for host_index in self.departed.clone() {
-            until(
-                &format!("host{host_index} to be in the cluster"),
-                3 * TIMEOUT,
-                || {
-                    let (local_view, cluster_view) = (self.host_rows(host_index)?, self.host_rows(via)?);
-                    let listed = cluster_view
-                        .iter()
-                        .find(|row| row["host"]["name"] == format!("host{host_index}"));
-                    match (local_view.is_empty(), listed) {
-                        (true, None) => self.join(host_index, via, false),
-                        (true, Some(_)) => drop(self.command(
-                            via,
-                            LOCAL_SOCKET,
-                            &["hosts", "rm", &format!("host{host_index}")],
-                        )),
-                        (false, None) => drop(self.command(host_index, LOCAL_SOCKET, &["leave", "--force"])),
-                        (false, Some(_)) => self.join(host_index, via, true),
+            until(&format!("host{host_index} to be in the cluster"), 3 * TIMEOUT, || {
+                let (local_view, cluster_view) = (self.host_rows(host_index)?, self.host_rows(via)?);
+                let listed = cluster_view
+                    .iter()
+                    .find(|row| row["host"]["name"] == format!("host{host_index}"));
+                match (local_view.is_empty(), listed) {
+                    (true, None) => self.join(host_index, via, false),
+                    (true, Some(_)) => {
+                        drop(self.command(via, LOCAL_SOCKET, &["hosts", "rm", &format!("host{host_index}")]))
                     }
-                    (!self.departed.contains(&host_index)).then_some(())
-                },
-            );
+                    (false, None) => drop(self.command(host_index, LOCAL_SOCKET, &["leave", "--force"])),
+                    (false, Some(_)) => self.join(host_index, via, true),
+                }
+                (!self.departed.contains(&host_index)).then_some(())
+            });
         }
         for host_index in 0..self.count {
             let name = format!("host{host_index}");

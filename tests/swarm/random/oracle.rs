@@ -62,9 +62,7 @@ impl World {
     pub(super) fn check(&self) {
         let violation = Violation(RefCell::default());
         until(&violation, SETTLE_TIMEOUT, || {
-            self.check_state()
-                .map_err(|error| violation.0.replace(error))
-                .ok()
+            self.check_state().map_err(|error| violation.0.replace(error)).ok()
         });
         for key in &self.keys {
             assert_eq!(
@@ -73,12 +71,7 @@ impl World {
                 "{key}"
             );
         }
-        for (volume, lines) in self
-            .volumes
-            .iter()
-            .enumerate()
-            .filter(|(_, lines)| !lines.is_empty())
-        {
+        for (volume, lines) in self.volumes.iter().enumerate().filter(|(_, lines)| !lines.is_empty()) {
             let mount = format!("v{volume}:/data");
             let log = self
                 .command(
@@ -115,9 +108,7 @@ impl World {
             ExpectedState::Stopped | ExpectedState::Removed => 0..=0,
             ExpectedState::Unknown => 0..=1,
         };
-        require(allowed.contains(&processes.len()), || {
-            format!("runs as {processes:?}")
-        })?;
+        require(allowed.contains(&processes.len()), || format!("runs as {processes:?}"))?;
         if let (Some(version), [process]) = (&container.version, processes) {
             let actual = process.read("/version").unwrap_or_default();
             require(actual == *version, || format!("runs on the image {actual:?}"))?;
@@ -141,10 +132,9 @@ impl World {
                 .is_none_or(|expected| *name == format!("/{expected}")),
             || format!("has the name {name}"),
         )?;
-        require(
-            container.cpu_shares.is_none_or(|expected| *shares == expected),
-            || format!("has {shares} shares"),
-        )
+        require(container.cpu_shares.is_none_or(|expected| *shares == expected), || {
+            format!("has {shares} shares")
+        })
     }
 
     /// Checks that `berth hosts` and the service registrations seen on a host match the running processes.
@@ -169,14 +159,8 @@ impl World {
         require(rows == real, || {
             format!("host{host_index} lists {rows:?} instead of {real:?}")
         })?;
-        let services = store_request(
-            &self.hosts,
-            host_index,
-            "GET",
-            "/v2/keys/services?recursive=true",
-            "",
-        )
-        .unwrap_or_default();
+        let services =
+            store_request(&self.hosts, host_index, "GET", "/v2/keys/services?recursive=true", "").unwrap_or_default();
         let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
         let ports = children(&services["node"])
             .into_iter()

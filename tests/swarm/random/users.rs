@@ -12,9 +12,7 @@ impl World {
     /// The hosts that are running and definitely in the cluster.
     pub(super) fn usable_hosts(&self) -> Vec<u8> {
         (0..self.count)
-            .filter(|host_index| {
-                !self.powered_off.contains(host_index) && !self.departed.contains(host_index)
-            })
+            .filter(|host_index| !self.powered_off.contains(host_index) && !self.departed.contains(host_index))
             .collect()
     }
 
@@ -23,8 +21,8 @@ impl World {
             return;
         };
         self.serial += 1;
-        let existing = (0..self.containers.len())
-            .filter(|index| self.containers[*index].expected != ExpectedState::Removed);
+        let existing =
+            (0..self.containers.len()).filter(|index| self.containers[*index].expected != ExpectedState::Removed);
         let container = self.random.choice(existing.collect::<Vec<_>>());
         match (self.random.u8(..100), container) {
             (0..12, _) => self.put(host_index),
@@ -32,32 +30,19 @@ impl World {
             (18..28, _) => self.drain(host_index),
             (28..36, _) => self.leave_or_join(host_index),
             (36..58, _) | (_, None) => self.run(host_index),
-            (58..66, Some(index)) => {
-                self.stop_or_remove(host_index, index, &["stop"], ExpectedState::Stopped)
-            }
-            (66..74, Some(index)) => {
-                self.stop_or_remove(host_index, index, &["rm", "-f"], ExpectedState::Removed)
-            }
+            (58..66, Some(index)) => self.stop_or_remove(host_index, index, &["stop"], ExpectedState::Stopped),
+            (66..74, Some(index)) => self.stop_or_remove(host_index, index, &["rm", "-f"], ExpectedState::Removed),
             (74..80, Some(index)) => self.update(host_index, index),
             (80..86, Some(index)) => {
                 let name = format!("c{}", self.serial);
-                self.containers[index].name = (self
-                    .container_command(host_index, index, &["rename"], &[&name])
-                    .code
-                    == 0)
-                    .then_some(name);
+                self.containers[index].name =
+                    (self.container_command(host_index, index, &["rename"], &[&name]).code == 0).then_some(name);
             }
             (_, Some(index)) => self.write_to_volume(host_index, index),
         }
     }
 
-    fn container_command(
-        &self,
-        host_index: u8,
-        index: usize,
-        before: &[&str],
-        after: &[&str],
-    ) -> CommandOutput {
+    fn container_command(&self, host_index: u8, index: usize, before: &[&str], after: &[&str]) -> CommandOutput {
         self.command(
             host_index,
             CLUSTER_SOCKET,
@@ -181,18 +166,12 @@ impl World {
             self.volumes.push(Vec::new());
             self.volumes.len() - 1
         });
-        let mount = volume
-            .map(|volume| format!("-v v{volume}:/data"))
-            .unwrap_or_default();
+        let mount = volume.map(|volume| format!("-v v{volume}:/data")).unwrap_or_default();
         let line = format!(
             "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped \
              --stop-signal KILL -p 80 app sleep 10000 {marker}"
         );
-        let created = self.command(
-            host_index,
-            CLUSTER_SOCKET,
-            &line.split_whitespace().collect::<Vec<_>>(),
-        );
+        let created = self.command(host_index, CLUSTER_SOCKET, &line.split_whitespace().collect::<Vec<_>>());
         if created.code != 0 {
             return;
         }

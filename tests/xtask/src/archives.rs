@@ -15,10 +15,7 @@ use crate::package::{VERSION, capture_stdout, run};
 const SYSTEMD_FILES: [(&str, &str); 5] = [
     ("berth.service", "systemd/system/berth.service"),
     ("berth.berth-store.service", "systemd/system/berth-store.service"),
-    (
-        "berth.berth-engine.service",
-        "systemd/system/berth-engine.service",
-    ),
+    ("berth.berth-engine.service", "systemd/system/berth-engine.service"),
     ("berth.sysusers", "sysusers.d/berth.conf"),
     ("berth.tmpfiles", "tmpfiles.d/berth.conf"),
 ];
@@ -50,13 +47,9 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<Path
     let (staging, xtask_dir) = (out_dir.join(artifact_name()), cargo::root().join("tests/xtask"));
     fs::create_dir_all(&staging)?;
     let (script, license) = (xtask_dir.join("install.sh"), cargo::root().join("LICENSE"));
-    run(Command::new("cp").arg("-a").args([
-        &files.join("usr"),
-        &files.join("etc"),
-        &script,
-        &license,
-        &staging,
-    ]))?;
+    run(Command::new("cp")
+        .arg("-a")
+        .args([&files.join("usr"), &files.join("etc"), &script, &license, &staging]))?;
     for (from, to) in SYSTEMD_FILES {
         let text = fs::read_to_string(xtask_dir.join("debian").join(from))?;
         let text = text.replace("/usr/bin/berth", "/usr/local/bin/berth");
@@ -74,10 +67,7 @@ pub(crate) fn image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
     fs::copy(binary, with_parent_dir(root.join("usr/bin/berth"))?)?;
     let libraries = capture_stdout(Command::new("ldd").arg(binary))?;
-    for library in libraries
-        .split_whitespace()
-        .filter_map(|word| word.strip_prefix('/'))
-    {
+    for library in libraries.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
         fs::copy(Path::new("/").join(library), with_parent_dir(root.join(library))?)?;
     }
     let data = staging.join("data");

@@ -50,10 +50,7 @@ pub(crate) fn ensure_unpacked() -> anyhow::Result<PathBuf> {
         .args(["--suite", "sid", "--whole"])
         .args(PACKAGES)
         .status()?;
-    ensure!(
-        status.success(),
-        "cannot unpack the benchmark baselines: {status}"
-    );
+    ensure!(status.success(), "cannot unpack the benchmark baselines: {status}");
     for name in NFT_ALTERNATIVES {
         symlink(format!("{name}-nft"), staging.join("usr/sbin").join(name))?;
     }

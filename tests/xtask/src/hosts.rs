@@ -132,7 +132,6 @@ fn boot(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
     for later in case_scripts.iter().skip(1) {
         boot.arg("-r").arg(cases.join(later));
     }
-    boot.arg(disk)
-        .args(case_scripts.first().map(|first| cases.join(first)));
+    boot.arg(disk).args(case_scripts.first().map(|first| cases.join(first)));
     boot
 }

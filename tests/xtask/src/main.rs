@@ -126,8 +126,5 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 fn document() -> anyhow::Result<()> {
-    cargo::run_with(
-        &["doc", "--workspace", "--no-deps"],
-        &[("RUSTDOCFLAGS", "-D warnings")],
-    )
+    cargo::run_with(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])
 }

@@ -38,9 +38,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     fs::write(source.join("debian/changelog"), changelog()?)?;
     run(Command::new("debian/rules").arg("binary").current_dir(&source))?;
     fs::remove_dir_all(&source)?;
-    let outputs = fs::read_dir(&out_dir)?
-        .filter_map(Result::ok)
-        .map(|entry| entry.path());
+    let outputs = fs::read_dir(&out_dir)?.filter_map(Result::ok).map(|entry| entry.path());
     let mut outputs = outputs.filter(|path| path.extension().is_some_and(|extension| extension == "deb"));
     let package = outputs.next().context("debhelper produced no package")?;
     Ok(ReleaseArtifacts {
@@ -60,9 +58,7 @@ pub(crate) fn newer(package: &Path) -> anyhow::Result<PathBuf> {
     let text = fs::read_to_string(&control)?.replace(&version, &format!("{version}+newer"));
     fs::write(&control, text)?;
     let newer = package.with_file_name("berth-newer.deb");
-    run(Command::new("dpkg-deb")
-        .args(["-Zgzip", "-b"])
-        .args([&tree, &newer]))?;
+    run(Command::new("dpkg-deb").args(["-Zgzip", "-b"]).args([&tree, &newer]))?;
     fs::remove_dir_all(&tree)?;
     Ok(newer)
 }

@@ -43,10 +43,7 @@ const POSTGRESQL: Package = package("postgresql", "/usr/lib/postgresql/15/bin/in
 const REGISTRY: Package = package("docker-registry", "/usr/bin/docker-registry");
 const SKOPEO: Package = package("skopeo", "/usr/bin/skopeo");
 const UMOCI: Package = package("umoci", "/usr/bin/umoci");
-const PYTHON_DOCKER: Package = package(
-    "python3-docker",
-    "/usr/lib/python3/dist-packages/docker/client.py",
-);
+const PYTHON_DOCKER: Package = package("python3-docker", "/usr/lib/python3/dist-packages/docker/client.py");
 const PYTHON_ETCD: Package = package("python3-etcd", "/usr/lib/python3/dist-packages/etcd/client.py");
 
 /// Test dependencies that ship a system service. [`crate::servers`] unpacks them instead of installing them.

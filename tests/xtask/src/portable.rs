@@ -56,13 +56,8 @@ fn ensure_tools() -> anyhow::Result<PathBuf> {
 /// Fails if the `readelf` output shows that the binary needs a newer glibc or any other library.
 fn check_portability(readelf_output: &str) -> anyhow::Result<()> {
     let tokens = || readelf_output.split(|letter: char| letter.is_whitespace() || "()[]".contains(letter));
-    let mut versions = tokens()
-        .filter_map(|token| token.strip_prefix("GLIBC_"))
-        .peekable();
-    ensure!(
-        versions.peek().is_some(),
-        "no glibc version in the readelf output"
-    );
+    let mut versions = tokens().filter_map(|token| token.strip_prefix("GLIBC_")).peekable();
+    ensure!(versions.peek().is_some(), "no glibc version in the readelf output");
     for version in versions {
         let numbers: Result<Vec<u32>, _> = version.split('.').map(str::parse).collect();
         ensure!(

@@ -50,9 +50,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     let denies_warnings = !matches!(selection, Selection::Named(_));
     let (setup, tests) = select(catalog::build(denies_warnings)?, selection)?;
     // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
-    let target = tests
-        .first()
-        .and_then(|test| test.program.path.ancestors().nth(3));
+    let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
     let target = target.context("no test is selected")?.to_owned();
     let servers = servers::unpack(&target)?;
     let logs = target.join("test-logs");
@@ -71,11 +69,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     fs::create_dir(&shared.cache)?;
 
     let before = ResourceSnapshot::capture()?;
-    println!(
-        "\n== {} tests, with their output in {}",
-        tests.len(),
-        logs.display()
-    );
+    println!("\n== {} tests, with their output in {}", tests.len(), logs.display());
     let started = Instant::now();
     let mut report = Report::default();
     let mut leftovers = sandbox::with_servers(&servers, || {
@@ -99,10 +93,7 @@ fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
 /// thousands of times.
 fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
-    let docker = dirs
-        .iter()
-        .map(|dir| dir.join("docker"))
-        .find(|path| path.exists());
+    let docker = dirs.iter().map(|dir| dir.join("docker")).find(|path| path.exists());
     // Do not copy a symlink: it may point to a launcher that depends on its location.
     if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
         fs::create_dir(dir)?;
@@ -120,10 +111,7 @@ fn select(all: Vec<Test>, selection: &Selection) -> anyhow::Result<(Vec<Test>, V
         Selection::Quick => tests.retain(|test| schedule::is_in("quick", test)),
         Selection::Named(names) => {
             let matches = |test: &Test, name: &String| test.full_name().contains(name);
-            if let Some(name) = names
-                .iter()
-                .find(|name| !tests.iter().any(|test| matches(test, name)))
-            {
+            if let Some(name) = names.iter().find(|name| !tests.iter().any(|test| matches(test, name))) {
                 bail!("no test has {name:?} in its name");
             }
             tests.retain(|test| names.iter().any(|name| matches(test, name)));

@@ -36,10 +36,7 @@ pub(super) enum FlagKind {
 
 impl FlagKind {
     pub(super) fn is_bool(self, name: &str) -> bool {
-        let bools = matches!(
-            self,
-            FlagKind::Bool | FlagKind::AlwaysOn(_) | FlagKind::IgnoredBool(_)
-        );
+        let bools = matches!(self, FlagKind::Bool | FlagKind::AlwaysOn(_) | FlagKind::IgnoredBool(_));
         bools || name == "enable-v2"
     }
 }
@@ -63,10 +60,7 @@ const TRACING_REASON: &str = "there are no traces; /metrics reports request late
 
 /// Unsupported etcd subcommands, each with its alternative.
 pub(super) const UNSUPPORTED_COMMANDS: [(&str, &str); 2] = [
-    (
-        "gateway",
-        "'berth proxy', or --proxy on, is a gateway to the members",
-    ),
+    ("gateway", "'berth proxy', or --proxy on, is a gateway to the members"),
     (
         "grpc-proxy",
         "'berth proxy', or --proxy on, passes gRPC on to the members",
@@ -174,9 +168,7 @@ fn invalid_value_error(command: &Command, error: &clap::Error) -> FlagError {
     let long = text(ContextKind::InvalidArg).trim_start_matches("--");
     let long = long.split([' ', '=']).next().unwrap_or_default();
     let mut flags = command.get_arguments();
-    let flag = flags
-        .find(|flag| flag.get_long() == Some(long))
-        .map_or(long, etcd_name);
+    let flag = flags.find(|flag| flag.get_long() == Some(long)).map_or(long, etcd_name);
     let reason = match error.get(ContextKind::ValidValue) {
         Some(ContextValue::Strings(values)) if !values.is_empty() => {
             format!("it can be {}", values.join(" or "))
@@ -297,10 +289,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "metrics",
-        FlagKind::OneOf(
-            &["", "basic", "extensive"],
-            "/metrics always includes all metrics",
-        ),
+        FlagKind::OneOf(&["", "basic", "extensive"], "/metrics always includes all metrics"),
         "",
     ),
     (
@@ -334,16 +323,8 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Unsupported("all client traffic is HTTP: list the URLs in --listen-client-urls"),
         "",
     ),
-    (
-        "socket-reuse-port",
-        FlagKind::IgnoredBool(SOCKET_REUSE_REASON),
-        "",
-    ),
-    (
-        "socket-reuse-address",
-        FlagKind::IgnoredBool(SOCKET_REUSE_REASON),
-        "",
-    ),
+    ("socket-reuse-port", FlagKind::IgnoredBool(SOCKET_REUSE_REASON), ""),
+    ("socket-reuse-address", FlagKind::IgnoredBool(SOCKET_REUSE_REASON), ""),
     ("raft-read-timeout", FlagKind::Ignored(RAFT_TIMEOUT_REASON), ""),
     ("raft-write-timeout", FlagKind::Ignored(RAFT_TIMEOUT_REASON), ""),
     ("v2-deprecation", FlagKind::Ignored("the v2 API stays"), ""),
@@ -364,16 +345,8 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Ignored("self-signed certificates are valid for ten years"),
         "",
     ),
-    (
-        "enable-log-rotation",
-        FlagKind::IgnoredBool(LOG_ROTATION_REASON),
-        "",
-    ),
-    (
-        "log-rotation-config-json",
-        FlagKind::Ignored(LOG_ROTATION_REASON),
-        "",
-    ),
+    ("enable-log-rotation", FlagKind::IgnoredBool(LOG_ROTATION_REASON), ""),
+    ("log-rotation-config-json", FlagKind::Ignored(LOG_ROTATION_REASON), ""),
     (
         "unsafe-no-fsync",
         FlagKind::IgnoredBool("writes are always synced to disk before they are acknowledged"),
@@ -413,47 +386,19 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ("backend-bbolt-freelist-type", BACKEND_FLAG, ""),
     ("experimental-compact-hash-check-enabled", BACKEND_BOOL_FLAG, ""),
     ("experimental-compact-hash-check-time", BACKEND_FLAG, ""),
-    (
-        "experimental-enable-lease-checkpoint-persist",
-        BACKEND_BOOL_FLAG,
-        "",
-    ),
+    ("experimental-enable-lease-checkpoint-persist", BACKEND_BOOL_FLAG, ""),
     ("experimental-compaction-sleep-interval", BACKEND_FLAG, ""),
     ("experimental-downgrade-check-time", BACKEND_FLAG, ""),
     ("experimental-memory-mlock", BACKEND_BOOL_FLAG, ""),
-    (
-        "experimental-txn-mode-write-with-shared-buffer",
-        BACKEND_BOOL_FLAG,
-        "",
-    ),
-    (
-        "experimental-bootstrap-defrag-threshold-megabytes",
-        BACKEND_FLAG,
-        "",
-    ),
+    ("experimental-txn-mode-write-with-shared-buffer", BACKEND_BOOL_FLAG, ""),
+    ("experimental-bootstrap-defrag-threshold-megabytes", BACKEND_FLAG, ""),
     ("experimental-stop-grpc-service-on-defrag", BACKEND_BOOL_FLAG, ""),
     ("backend-batch-interval", BACKEND_FLAG, ""),
     ("backend-batch-limit", BACKEND_FLAG, ""),
-    (
-        "max-concurrent-streams",
-        FlagKind::Ignored(GRPC_TUNING_REASON),
-        "",
-    ),
-    (
-        "grpc-keepalive-min-time",
-        FlagKind::Ignored(GRPC_TUNING_REASON),
-        "",
-    ),
-    (
-        "grpc-keepalive-interval",
-        FlagKind::Ignored(GRPC_TUNING_REASON),
-        "",
-    ),
-    (
-        "grpc-keepalive-timeout",
-        FlagKind::Ignored(GRPC_TUNING_REASON),
-        "",
-    ),
+    ("max-concurrent-streams", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
+    ("grpc-keepalive-min-time", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
+    ("grpc-keepalive-interval", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
+    ("grpc-keepalive-timeout", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
     ("auth-token", FlagKind::Ignored(AUTH_TOKEN_REASON), ""),
     ("auth-token-ttl", FlagKind::Ignored(AUTH_TOKEN_REASON), ""),
     (

@@ -12,8 +12,7 @@ fn parse_settings(args: &str) -> Result<Settings, FlagError> {
 
 /// Formats the client listen, client advertise, peer listen and peer advertise addresses.
 fn addresses(args: &str) -> String {
-    let Settings { node, .. } =
-        parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
+    let Settings { node, .. } = parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
     let mut listen: Vec<String> = node
         .client_listen
         .iter()
@@ -103,10 +102,7 @@ const INVALID_COMMAND_LINES: &[(&str, &str)] = &[
         "--election-timeout 50001",
         "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
     ),
-    (
-        "--heartbeat-interval 0",
-        "--heartbeat-interval must be >0 (set to 0ms)",
-    ),
+    ("--heartbeat-interval 0", "--heartbeat-interval must be >0 (set to 0ms)"),
     (
         "--heartbeat-interval x",
         "invalid value \"x\" for flag -heartbeat-interval: parse error",

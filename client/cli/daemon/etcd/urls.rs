@@ -145,9 +145,7 @@ pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
     match scheme {
         "http" | "https" => {}
         "unix" | "unixs" => {
-            return Err(config_error(format!(
-                "{flag} {url:?}: {scheme} is not supported yet"
-            )));
+            return Err(config_error(format!("{flag} {url:?}: {scheme} is not supported yet")));
         }
         _ => {
             let text = format!("{flag}: URL scheme must be http, https, unix, or unixs: {url}");
@@ -156,9 +154,7 @@ pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
     }
     let (address, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     if !path.is_empty() {
-        return Err(config_error(format!(
-            "{flag}: URL must not contain a path: {url}"
-        )));
+        return Err(config_error(format!("{flag}: URL must not contain a path: {url}")));
     }
     let port = address.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !matches!(port, Some(Ok(_))) {

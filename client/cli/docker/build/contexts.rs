@@ -36,8 +36,7 @@ impl Contexts {
                         !super::is_remote(value),
                         "--build-context {flag}: only directories and images are supported"
                     );
-                    let directory =
-                        fs::canonicalize(value).with_context(|| format!("--build-context {flag}"))?;
+                    let directory = fs::canonicalize(value).with_context(|| format!("--build-context {flag}"))?;
                     anyhow::ensure!(directory.is_dir(), "--build-context {flag}: not a directory");
                     let excluded = excluded_paths(&directory, &directory.join(".dockerignore"), "")?;
                     let number = contexts.directories.len().to_string();

@@ -63,9 +63,7 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
         return Ok(exit::FAILED);
     }
     let inspected = client.inspect_exec(&id).await?;
-    Ok(inspected
-        .exit_code
-        .map_or(exit::FAILED, exit::from_container_code))
+    Ok(inspected.exit_code.map_or(exit::FAILED, exit::from_container_code))
 }
 
 pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
@@ -81,10 +79,7 @@ pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
     if !message.is_empty() {
         return Err(Failure::usage(message.to_owned()));
     }
-    let (tty, stdin) = (
-        inspected.config.tty,
-        inspected.config.open_stdin && !args.no_stdin,
-    );
+    let (tty, stdin) = (inspected.config.tty, inspected.config.open_stdin && !args.no_stdin);
     if lacks_terminal(tty, stdin) {
         return Err(Failure::usage("the input device is not a TTY".to_owned()));
     }
@@ -133,10 +128,7 @@ pub(crate) async fn start(global: &GlobalFlags, args: StartArgs) -> Outcome {
 async fn start_attached(client: &EngineClient, name: &str, args: &StartArgs) -> Outcome {
     let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default())?;
     let inspected = client.inspect(name).await?;
-    let (tty, stdin) = (
-        inspected.config.tty,
-        inspected.config.open_stdin && args.interactive,
-    );
+    let (tty, stdin) = (inspected.config.tty, inspected.config.open_stdin && args.interactive);
     if lacks_terminal(tty, stdin) {
         return Err(Failure::usage("the input device is not a TTY".to_owned()));
     }

@@ -48,22 +48,16 @@ pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
             from_container(&client, (name, path), target, &args).await?;
         }
         (CopySide::Stream, CopySide::Container(name, path)) => {
-            client
-                .put_archive(name, path, args.archive, tokio::io::stdin())
-                .await?;
+            client.put_archive(name, path, args.archive, tokio::io::stdin()).await?;
         }
         (CopySide::Local(source), CopySide::Container(name, path)) => {
             to_container(&client, source, (name, path), &args).await?;
         }
         (CopySide::Container(..), CopySide::Container(..)) => {
-            return Err(Failure::usage(
-                "copying between containers is not supported".to_owned(),
-            ));
+            return Err(Failure::usage("copying between containers is not supported".to_owned()));
         }
         (CopySide::Stream | CopySide::Local(_), CopySide::Stream | CopySide::Local(_)) => {
-            return Err(Failure::usage(
-                "must specify at least one container source".to_owned(),
-            ));
+            return Err(Failure::usage("must specify at least one container source".to_owned()));
         }
     }
     Ok(0)
@@ -110,9 +104,7 @@ async fn from_container(
             owners: args.archive,
         },
         Some(_) if directory => {
-            return Err(usage_error(format!(
-                "cannot copy a directory onto the file {target}"
-            )));
+            return Err(usage_error(format!("cannot copy a directory onto the file {target}")));
         }
         None if target.ends_with('/') && !directory => {
             return Err(usage_error(format!("the directory {target} does not exist")));
@@ -132,11 +124,7 @@ async fn from_container(
             }
         }
     };
-    if unpack
-        .rename
-        .as_ref()
-        .is_some_and(|(entry_name, _)| entry_name == ".")
-    {
+    if unpack.rename.as_ref().is_some_and(|(entry_name, _)| entry_name == ".") {
         // Create the target directory and unpack the contents into it.
         std::fs::create_dir(local_path)?;
         let into = Unpack {
@@ -172,8 +160,7 @@ async fn to_container(
         std::path::absolute(source)
     };
     let local_path = local_path.map_err(|error| usage_error(format!("{source}: {error}")))?;
-    let kind =
-        std::fs::symlink_metadata(&local_path).map_err(|error| usage_error(format!("{source}: {error}")))?;
+    let kind = std::fs::symlink_metadata(&local_path).map_err(|error| usage_error(format!("{source}: {error}")))?;
     let mut path = path.to_owned();
     let mut stat = client.stat(name, &path).await?;
     if let Some(link) = stat.as_ref().filter(|stat| stat.mode & GO_MODE_SYMLINK != 0) {
@@ -187,9 +174,7 @@ async fn to_container(
     let (into, entry_name) = match stat {
         Some(stat) if stat.mode & GO_MODE_DIR != 0 && is_contents_path(source) => (path, ".".to_owned()),
         Some(stat) if stat.mode & GO_MODE_DIR != 0 => {
-            let real = local_path
-                .file_name()
-                .map(|name| name.to_string_lossy().into_owned());
+            let real = local_path.file_name().map(|name| name.to_string_lossy().into_owned());
             let real = if args.follow_link { Some(own_name) } else { real };
             (path, real.unwrap_or_else(|| ".".to_owned()))
         }
@@ -253,8 +238,7 @@ pub(crate) async fn export(global: &GlobalFlags, args: ExportContainerArgs) -> O
         return Ok(0);
     };
     let mut archive = client.export(&args.container).await?;
-    let mut out =
-        std::fs::File::create(file).map_err(|error| usage_error(format!("{}: {error}", file.display())))?;
+    let mut out = std::fs::File::create(file).map_err(|error| usage_error(format!("{}: {error}", file.display())))?;
     while let Some(bytes) = archive.next().await? {
         out.write_all(&bytes)?;
     }

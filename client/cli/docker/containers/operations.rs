@@ -7,9 +7,7 @@ use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
 use super::{client, filters, for_each_name};
-use crate::args::{
-    EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs,
-};
+use crate::args::{EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs};
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
@@ -32,9 +30,7 @@ pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
     match text.parse::<i64>() {
         Ok(lines) => Ok(u64::try_from(lines).ok()),
         Err(_) if text == "all" => Ok(None),
-        Err(_) => Err(Failure::usage(format!(
-            "--tail {text:?}: it must be a number or all"
-        ))),
+        Err(_) => Err(Failure::usage(format!("--tail {text:?}: it must be a number or all"))),
     }
 }
 

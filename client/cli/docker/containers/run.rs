@@ -52,10 +52,7 @@ fn print_created(global: &GlobalFlags, created: &CreateResponse) -> Outcome {
     Ok(0)
 }
 
-async fn create_container(
-    global: &GlobalFlags,
-    args: &RunArgs,
-) -> Result<(EngineClient, CreateResponse), Failure> {
+async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(EngineClient, CreateResponse), Failure> {
     let local_env = Environment {
         variable: &|name| std::env::var(name).ok(),
         file: &|path| read_text_file(path),

@@ -67,9 +67,7 @@ pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -
     host.log_config = log(args)?;
     host.annotations = pairs("--annotation", &args.annotation, true)?;
     host.runtime = text(&args.runtime);
-    host.mounts = non_empty(&args.mount)
-        .map(|all| mount::parse_all(&all))
-        .transpose()?;
+    host.mounts = non_empty(&args.mount).map(|all| mount::parse_all(&all)).transpose()?;
     host.volume_driver = text(&args.volume_driver);
     host.blkio_weight = args.blkio_weight.unwrap_or(0);
     host.memory_swappiness = args.memory_swappiness;
@@ -130,11 +128,7 @@ fn health(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
     let has_health_flags = any || times.iter().any(|(_, text)| text.is_some());
     if args.no_healthcheck {
         if has_health_flags {
-            return Err(flag_error(
-                "--no-healthcheck",
-                "",
-                "conflicts with --health-* options",
-            ));
+            return Err(flag_error("--no-healthcheck", "", "conflicts with --health-* options"));
         }
         return Ok(Some(HealthConfig {
             test: vec!["NONE".to_owned()],
@@ -146,9 +140,7 @@ fn health(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
     }
     let time = |(flag, text): (&'static str, &Option<String>)| match text.as_deref() {
         None => Ok(0),
-        Some(text) => {
-            nanoseconds(text).ok_or_else(|| flag_error(flag, text, "it must be a duration such as 1m30s"))
-        }
+        Some(text) => nanoseconds(text).ok_or_else(|| flag_error(flag, text, "it must be a duration such as 1m30s")),
     };
     let [interval, timeout, start_period, start_interval] = times.map(time);
     let retries = args.health_retries.unwrap_or(0);

@@ -32,9 +32,7 @@ fn parse(text: &str) -> Result<Mount, String> {
         (mount.tmpfs_options.is_some(), "tmpfs"),
     ] {
         if given && kind != wanted {
-            return Err(format!(
-                "cannot mix '{wanted}-*' options with mount type '{kind}'"
-            ));
+            return Err(format!("cannot mix '{wanted}-*' options with mount type '{kind}'"));
         }
     }
     Ok(mount)
@@ -43,9 +41,7 @@ fn parse(text: &str) -> Result<Mount, String> {
 fn set(mount: &mut Mount, key: &str, value: Option<&str>) -> Result<(), String> {
     let invalid = |value: &str| format!("invalid value for {key}: {value}");
     match (key, value) {
-        ("readonly" | "ro", value) => {
-            mount.read_only = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?
-        }
+        ("readonly" | "ro", value) => mount.read_only = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?,
         ("volume-nocopy", value) => {
             volume(mount).no_copy = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?;
         }
@@ -147,10 +143,7 @@ mod tests {
     #[test]
     fn parses_mount_flags() {
         let check = |text: &str| match parse(text) {
-            Ok(mount) => format!(
-                "{} {:?} {} {}",
-                mount.kind, mount.source, mount.target, mount.read_only
-            ),
+            Ok(mount) => format!("{} {:?} {} {}", mount.kind, mount.source, mount.target, mount.read_only),
             Err(error) => error,
         };
         for (text, expected) in [
@@ -158,10 +151,7 @@ mod tests {
             ("type=bind,src=/x,dst=/a,ro", "bind \"/x\" /a true"),
             ("Type=TMPFS,destination=/a,readonly=0", "tmpfs \"\" /a false"),
             ("type=bind,\"source=/a,b\",target=/c", "bind \"/a,b\" /c false"),
-            (
-                "type=bind,\"source=/a\"\"b\",target=/c",
-                "bind \"/a\\\"b\" /c false",
-            ),
+            ("type=bind,\"source=/a\"\"b\",target=/c", "bind \"/a\\\"b\" /c false"),
             ("type=bind", "target is required"),
             ("", "invalid field '' must be a key=value pair"),
             ("target=/a,ro=maybe", "invalid value for ro: maybe"),

@@ -23,9 +23,7 @@ fn check(flags: &str) -> String {
         variable: &|name| (name == "HOME").then(|| "/here".to_owned()),
         file: &|path| match path {
             path if path == Path::new("vars") => Ok("# remark\n\nA=1\n  B=x y\nHOME\nNONE\n".to_owned()),
-            path if path == Path::new("profile") => {
-                Ok("{ \"defaultAction\": \"SCMP_ACT_ALLOW\" }".to_owned())
-            }
+            path if path == Path::new("profile") => Ok("{ \"defaultAction\": \"SCMP_ACT_ALLOW\" }".to_owned()),
             _ => Err(io::Error::from(io::ErrorKind::NotFound)),
         },
     };
@@ -105,10 +103,7 @@ fn flags_map_to_request_fields() {
 #[test]
 fn errors_name_the_invalid_flag() {
     for (flags, expected) in [
-        (
-            "-p 0:80 app",
-            r#"--publish "0:80": a port is a number from 1 to 65535"#,
-        ),
+        ("-p 0:80 app", r#"--publish "0:80": a port is a number from 1 to 65535"#),
         (
             "-p 80/icmp app",
             r#"--publish "80/icmp": the protocol must be tcp, udp or sctp"#,
@@ -125,14 +120,8 @@ fn errors_name_the_invalid_flag() {
             "--expose 9-8 app",
             r#"--expose "9-8": the range of ports runs backwards"#,
         ),
-        (
-            "-m lots app",
-            r#"--memory "lots": the unit must be b, k, m, g, t or p"#,
-        ),
-        (
-            "--cpus x app",
-            r#"--cpus "x": expected a number of CPUs, such as 0.5"#,
-        ),
+        ("-m lots app", r#"--memory "lots": the unit must be b, k, m, g, t or p"#),
+        ("--cpus x app", r#"--cpus "x": expected a number of CPUs, such as 0.5"#),
         (
             "-e =x app",
             r#"--env "=x": the name of the variable is missing or contains whitespace"#,

@@ -26,10 +26,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
         "compaction",
         Unsupported("the store compacts its history automatically"),
     ),
-    (
-        "compact",
-        Unsupported("the store compacts its history automatically"),
-    ),
+    ("compact", Unsupported("the store compacts its history automatically")),
     ("defrag", Unsupported("the store reclaims space automatically")),
     // consul
     ("kv", Instead("get KEY")),
@@ -60,10 +57,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("swarm", Instead("up")),
     ("node", Instead("hosts")),
     ("plugin", Unsupported("there are no plugins")),
-    (
-        "manifest",
-        Unsupported("images are for the processor of this machine"),
-    ),
+    ("manifest", Unsupported("images are for the processor of this machine")),
     ("trust", Unsupported("images are not signed here")),
     (
         "secret",
@@ -158,9 +152,8 @@ mod tests {
             } else if let Some(inner) = command.find_subcommand(word) {
                 command = inner;
             } else {
-                let is_value = is_value
-                    || word.starts_with('/')
-                    || word.chars().all(|character| !character.is_lowercase());
+                let is_value =
+                    is_value || word.starts_with('/') || word.chars().all(|character| !character.is_lowercase());
                 assert!(is_value, "{line}: {word}");
             }
         }

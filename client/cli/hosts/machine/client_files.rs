@@ -28,15 +28,8 @@ const VARIABLES: [&str; 4] = [
 /// The certificate directory. Its name includes the host ID, because a machine name can be reused.
 pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
     let home = std::env::home_dir().context("this user has no home for certificates")?;
-    let id: String = machine
-        .host
-        .chars()
-        .filter(char::is_ascii_hexdigit)
-        .take(12)
-        .collect();
-    Ok(home
-        .join(".berth/machines")
-        .join(format!("{}-{id}", machine.name)))
+    let id: String = machine.host.chars().filter(char::is_ascii_hexdigit).take(12).collect();
+    Ok(home.join(".berth/machines").join(format!("{}-{id}", machine.name)))
 }
 
 /// Gets a new certificate from the machine.
@@ -46,18 +39,11 @@ pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
         .split_terminator("=====\n")
         .filter_map(|part| Some(&part[part.find("-----BEGIN")?..]));
     let parts: Vec<&str> = parts.collect();
-    ensure!(
-        parts.len() == FILES.len(),
-        "{} returned no certificate",
-        machine.name
-    );
+    ensure!(parts.len() == FILES.len(), "{} returned no certificate", machine.name);
     remove(machine)?;
     let directory = cert_dir(machine)?;
     let write = || {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&directory)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         FILES.iter().zip(&parts).try_for_each(|(name, text)| {
             File::options()
                 .write(true)
@@ -113,11 +99,7 @@ pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<
     };
     let machine = machines.find(name)?;
     let (url, directory) = (url(machine), ensure_certificates(machine)?);
-    Ok(print(&script(
-        shell,
-        ["1", &url, &directory, name].map(Some),
-        name,
-    ))?)
+    Ok(print(&script(shell, ["1", &url, &directory, name].map(Some), name))?)
 }
 
 /// Shell commands that set the variables, or unset those without a value.

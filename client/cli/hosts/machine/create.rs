@@ -100,9 +100,7 @@ impl Machines {
         shell.service(&["certify", &machine.names.join(",")])?;
         shell.service(&["restart"])?;
         if !has_systemd && args.driver != DriverName::Local {
-            note(
-                "the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml",
-            );
+            note("the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml");
         }
         if host.is_none() {
             let token = self.engine.join_token().await?;
@@ -111,10 +109,7 @@ impl Machines {
                 .iter()
                 .flat_map(|address| ["--advertise-addr", address]);
             shell.service_with_secret(
-                &["berth", "join", "-"]
-                    .into_iter()
-                    .chain(advertised)
-                    .collect::<Vec<_>>(),
+                &["berth", "join", "-"].into_iter().chain(advertised).collect::<Vec<_>>(),
                 &token,
             )?;
             shell.service(&["listed"])?;
@@ -162,8 +157,7 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
         .context("cannot run ssh: is it installed?")?;
     let settings = String::from_utf8_lossy(&output.stdout);
     let address = settings.lines().find_map(|line| line.strip_prefix("hostname "));
-    let address =
-        address.with_context(|| format!("ssh: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
+    let address = address.with_context(|| format!("ssh: {}", String::from_utf8_lossy(&output.stderr).trim()))?;
     Ok(Machine {
         name: args.name.clone(),
         host: String::new(),
@@ -212,9 +206,7 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {
         // Boolean flags must be TOML booleans, not strings.
-        let value = value
-            .parse::<bool>()
-            .map_or_else(|_| Value::from(value), Value::from);
+        let value = value.parse::<bool>().map_or_else(|_| Value::from(value), Value::from);
         let all = match table.remove(name) {
             None => value,
             Some(Value::Array(mut all)) => {
@@ -232,11 +224,7 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
     };
     add("listen", &format!("tcp://{wildcard}:{}", machine.engine_port));
     add("tlsverify", "true");
-    for (name, file) in [
-        ("tlscacert", "ca"),
-        ("tlscert", "server"),
-        ("tlskey", "server-key"),
-    ] {
+    for (name, file) in [("tlscacert", "ca"), ("tlscert", "server"), ("tlskey", "server-key")] {
         add(name, &format!("{}/tls/{file}.pem", machine.settings));
     }
     add("label", &format!("provider={}", machine.driver.name()));

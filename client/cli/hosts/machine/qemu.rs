@@ -18,10 +18,7 @@ const BOOT_OR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
-    let image = args
-        .qemu_image
-        .as_ref()
-        .context("the driver qemu needs --qemu-image")?;
+    let image = args.qemu_image.as_ref().context("the driver qemu needs --qemu-image")?;
     let canonical = image.canonicalize();
     let canonical = canonical.with_context(|| format!("--qemu-image {}", image.display()))?;
     Ok(canonical.to_string_lossy().into_owned())
@@ -98,8 +95,8 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
 
 fn last_lines(directory: &str, log: &str) -> String {
     let bytes = std::fs::read(Path::new(directory).join("log").join(log)).unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes)
-        .replace(|character: char| character.is_control() && character != '\n', "");
+    let text =
+        String::from_utf8_lossy(&bytes).replace(|character: char| character.is_control() && character != '\n', "");
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(5)..].join("\n")
 }

@@ -24,11 +24,7 @@ const AS_ROOT: &str =
     r#"echo berth-output; if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
 
 /// Give up on an unresponsive machine after ten seconds, even in the middle of a command.
-const SSH_OPTIONS: [&str; 3] = [
-    "ConnectTimeout=10",
-    "ServerAliveInterval=5",
-    "ServerAliveCountMax=2",
-];
+const SSH_OPTIONS: [&str; 3] = ["ConnectTimeout=10", "ServerAliveInterval=5", "ServerAliveCountMax=2"];
 
 /// The exit code for an error in ssh itself.
 const SSH_FAILED: i32 = 255;
@@ -96,8 +92,7 @@ fn ssh_with(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
 impl<'a> Shell<'a> {
     pub(super) fn for_machine(machine: &'a Machine) -> anyhow::Result<Self> {
         let running = || {
-            local::main_pid(machine)
-                .with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))
+            local::main_pid(machine).with_context(|| format!("{0} is stopped: berth machine start {0}", machine.name))
         };
         let transport = match &machine.driver {
             MachineDriver::Generic { ssh } => ShellTransport::Ssh(ssh),
@@ -109,9 +104,7 @@ impl<'a> Shell<'a> {
 
     fn enter(pid: &str) -> Command {
         let mut command = Command::new("nsenter");
-        command.args([
-            "--target", pid, "--net", "--uts", "--ipc", "--mount", "--pid", "--",
-        ]);
+        command.args(["--target", pid, "--net", "--uts", "--ipc", "--mount", "--pid", "--"]);
         // Do not leak the caller's environment into the machine.
         let kept = ["PATH", "HOME", "TERM", "LANG"]
             .into_iter()
@@ -137,15 +130,7 @@ impl<'a> Shell<'a> {
     fn script(&self, argv: &[&str], input: Stdio) -> anyhow::Result<Output> {
         let settings = self.machine.settings.as_str();
         let all = [
-            &[
-                "sh",
-                "-c",
-                AS_ROOT,
-                "sh",
-                SERVICE_SCRIPT,
-                "berth-machine",
-                settings,
-            ],
+            &["sh", "-c", AS_ROOT, "sh", SERVICE_SCRIPT, "berth-machine", settings],
             argv,
         ]
         .concat();
@@ -237,9 +222,7 @@ fn for_any_shell(line: &str) -> String {
 }
 
 fn strip_banner(output: &str) -> &str {
-    output
-        .split_once(OUTPUT_MARKER)
-        .map_or(output, |(_, output)| output)
+    output.split_once(OUTPUT_MARKER).map_or(output, |(_, output)| output)
 }
 
 /// A troubleshooting hint for an ssh or sudo error.
@@ -315,13 +298,7 @@ mod tests {
     fn login_banner_is_stripped_from_script_output() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",
-            for_any_shell(&shlex::try_join([
-                "sh",
-                "-c",
-                AS_ROOT,
-                "sh",
-                "true\necho 'result'"
-            ])?)
+            for_any_shell(&shlex::try_join(["sh", "-c", AS_ROOT, "sh", "true\necho 'result'"])?)
         );
         let output = Command::new("sh").args(["-c", &line]).output()?;
         assert_eq!(strip_banner(str::from_utf8(&output.stdout)?), "result\n");

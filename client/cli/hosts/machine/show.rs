@@ -46,10 +46,7 @@ impl Machines {
     pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {
         let is_local = machine.driver.home().is_some();
         match hosts.iter().find(|row| row.host.id == machine.host) {
-            _ if is_local
-                && self.find_manageable(&machine.name).is_ok()
-                && local::main_pid(machine).is_none() =>
-            {
+            _ if is_local && self.find_manageable(&machine.name).is_ok() && local::main_pid(machine).is_none() => {
                 "Stopped"
             }
             Some(row) if row.silent.is_some() => "Timeout",
@@ -76,20 +73,9 @@ impl Machines {
                 host.map_or("", |row| if row.host.is_member { "member" } else { "gateway" })
                     .to_owned(),
                 host.map_or_else(|| "Unknown".to_owned(), |row| format!("v{}", row.host.version)),
-                if host.is_none() {
-                    "it has left the cluster"
-                } else {
-                    ""
-                }
-                .to_owned(),
+                if host.is_none() { "it has left the cluster" } else { "" }.to_owned(),
             ];
-            rows.push(
-                TITLES
-                    .iter()
-                    .map(|(field, _)| *field)
-                    .zip(values)
-                    .collect::<Row>(),
-            );
+            rows.push(TITLES.iter().map(|(field, _)| *field).zip(values).collect::<Row>());
         }
         if global.output == Output::Json {
             let rows = rows.into_iter().map(|row| row.into_iter().collect::<Value>());
@@ -110,12 +96,7 @@ impl Machines {
 }
 
 /// Filters of the same kind are ORed; different kinds are ANDed.
-fn matches_filters(
-    machine: &Machine,
-    state: &str,
-    host: Option<&HostRow>,
-    filters: &[String],
-) -> anyhow::Result<bool> {
+fn matches_filters(machine: &Machine, state: &str, host: Option<&HostRow>, filters: &[String]) -> anyhow::Result<bool> {
     let mut kinds = std::collections::BTreeMap::<&str, bool>::new();
     for filter in filters {
         let (kind, expected) = filter.split_once('=').unwrap_or((filter, ""));
@@ -139,7 +120,8 @@ fn matches_filters(
 pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result<()> {
     let directory = client_files::cert_dir(machine)?;
     let file = |name: &str| directory.join(name).to_string_lossy().into_owned();
-    let mut driver = json!({ "IPAddress": machine.address, "MachineName": machine.name, "EnginePort": machine.engine_port });
+    let mut driver =
+        json!({ "IPAddress": machine.address, "MachineName": machine.name, "EnginePort": machine.engine_port });
     if let MachineDriver::Generic { ssh } | MachineDriver::Qemu { ssh, .. } = &machine.driver {
         (driver["SSHUser"], driver["SSHKeyPath"]) = (json!(ssh.user), json!(ssh.key));
         driver["SSHPort"] = json!(ssh.port.unwrap_or(22));

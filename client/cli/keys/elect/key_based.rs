@@ -77,10 +77,7 @@ impl<'a> KeyCandidate<'a> {
 
     /// Waits until the election key may have been deleted or expired.
     async fn wait_for_vacancy(&self) -> Result<(), Failures> {
-        let leader = self
-            .client
-            .send(&KeysCall::get(self.key, false, false, true))
-            .await;
+        let leader = self.client.send(&KeysCall::get(self.key, false, false, true)).await;
         let leader = match leader {
             Err(failures) if code(&failures) == Some(KEY_NOT_FOUND) => return Ok(()),
             leader => leader?,

@@ -29,11 +29,7 @@ impl ModuleCandidate<'_> {
     /// Path and query of the request that acquires or renews leadership.
     fn campaign_path(&self) -> String {
         let ttl = self.ttl.to_string();
-        format!(
-            "{}?{}",
-            self.path,
-            query_of(&[("name", self.name), ("ttl", &ttl)])
-        )
+        format!("{}?{}", self.path, query_of(&[("name", self.name), ("ttl", &ttl)]))
     }
 }
 

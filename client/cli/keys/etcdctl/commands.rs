@@ -23,11 +23,7 @@ const AFTER_INDEX: Flag = flag(&["after-index"], FlagKind::Number, "start after 
 
 /// Global flags, which precede the command.
 pub(super) const GLOBAL_FLAGS: &[Flag] = &[
-    flag(
-        &["debug"],
-        FlagKind::Bool,
-        "print every request as a curl command line",
-    ),
+    flag(&["debug"], FlagKind::Bool, "print every request as a curl command line"),
     flag(&["no-sync"], FlagKind::Bool, "use only the given endpoints"),
     flag(&["output", "o"], FlagKind::Text, "simple, extended or json"),
     flag(
@@ -146,11 +142,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         usage: "[command options] [key]",
         flags: &[
             SORT,
-            flag(
-                &["recursive", "r"],
-                FlagKind::Bool,
-                "list subdirectories recursively",
-            ),
+            flag(&["recursive", "r"], FlagKind::Bool, "list subdirectories recursively"),
             flag(&["p"], FlagKind::Bool, "append a slash to directories"),
             QUORUM,
             HELP,

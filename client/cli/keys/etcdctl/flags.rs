@@ -48,10 +48,7 @@ impl FlagValues {
     }
 
     pub(super) fn number(&self, name: &str) -> i64 {
-        self.0
-            .get(name)
-            .and_then(|value| parse_go_int(value).ok())
-            .unwrap_or(0)
+        self.0.get(name).and_then(|value| parse_go_int(value).ok()).unwrap_or(0)
     }
 
     /// The flag's value, if it is a positive integer.
@@ -126,17 +123,11 @@ pub(super) fn parse(flags: &[Flag], args: &[String]) -> Result<(FlagValues, Vec<
             (None, FlagKind::Text | FlagKind::Number | FlagKind::Time | FlagKind::List) => {
                 let value = args.get(at);
                 at += 1;
-                value
-                    .ok_or_else(|| format!("flag needs an argument: -{name}"))?
-                    .clone()
+                value.ok_or_else(|| format!("flag needs an argument: -{name}"))?.clone()
             }
         };
         let mut value = validate_value(flag.kind, name, &value)?;
-        if let Some(before) = values
-            .0
-            .get(flag.names[0])
-            .filter(|_| flag.kind == FlagKind::List)
-        {
+        if let Some(before) = values.0.get(flag.names[0]).filter(|_| flag.kind == FlagKind::List) {
             value = format!("{before}{LIST_SEPARATOR}{value}");
         }
         values.0.insert(flag.names[0], value);
@@ -150,9 +141,7 @@ fn validate_value(kind: FlagKind, name: &str, value: &str) -> Result<String, Str
         FlagKind::Bool => match value {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok("true".to_owned()),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok("false".to_owned()),
-            _ => Err(format!(
-                "invalid boolean value {value:?} for -{name}: parse error"
-            )),
+            _ => Err(format!("invalid boolean value {value:?} for -{name}: parse error")),
         },
         FlagKind::Number => parse_go_int(value)
             .map(|_| value.to_owned())
@@ -264,10 +253,7 @@ mod tests {
             ("-x", "flag provided but not defined: -x"),
             ("---x", "bad flag syntax: ---x"),
             ("-r=maybe", r#"invalid boolean value "maybe" for -r: parse error"#),
-            (
-                "--timeout 1x",
-                r#"invalid value "1x" for flag -timeout: parse error"#,
-            ),
+            ("--timeout 1x", r#"invalid value "1x" for flag -timeout: parse error"#),
         ] {
             assert_eq!(check(line), expected, "{line}");
         }

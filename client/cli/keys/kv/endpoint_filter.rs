@@ -31,9 +31,7 @@ impl EndpointFilter<'_> {
         let holders = EndpointOwners::new(&instances);
         holders.fill_ids(&mut endpoints);
         let is_match = |endpoint: &ServiceEndpoint| {
-            let tags = holders
-                .owner_of(endpoint)
-                .map(|instance| instance.tags.as_slice());
+            let tags = holders.owner_of(endpoint).map(|instance| instance.tags.as_slice());
             let is_tagged = |tag: &str| tags.is_some_and(|tags| tags.iter().any(|found| found == tag));
             !holders.is_shadowed(endpoint) && self.tag.is_none_or(is_tagged)
         };

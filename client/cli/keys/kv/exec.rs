@@ -24,8 +24,7 @@ pub(crate) async fn run(session: &Session, args: ExecWatchArgs) -> Outcome {
         return watch_service(session, &service, args).await;
     }
     let key = args.key.into_string();
-    let key =
-        key.map_err(|key| Failure::usage(format!("the key is not UTF-8: {}", key.to_string_lossy())))?;
+    let key = key.map_err(|key| Failure::usage(format!("the key is not UTF-8: {}", key.to_string_lossy())))?;
     let changes = ChangeStream::new(session, &key, args.recursive, args.after_index);
     exec_watch(session, changes, &args.command).await
 }
@@ -47,10 +46,7 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
     loop {
         if running.is_none() && latest != delivered {
             let addresses = latest.clone().unwrap_or_default();
-            let environment = [
-                ("BERTH_SERVICE", service.to_owned()),
-                ("BERTH_ADDRESSES", addresses),
-            ];
+            let environment = [("BERTH_SERVICE", service.to_owned()), ("BERTH_ADDRESSES", addresses)];
             running = Some(Child::start(&args.key, &args.command, &environment, None)?);
             delivered.clone_from(&latest);
         }

@@ -101,9 +101,7 @@ impl LookupQuery<'_> {
             Err(failure) if is_missing(&failure) => Vec::new(),
             Err(failure) => return Err(failure),
         };
-        let values = nodes
-            .iter()
-            .filter_map(|node| Some((&node.key, node.value.as_ref()?)));
+        let values = nodes.iter().filter_map(|node| Some((&node.key, node.value.as_ref()?)));
         Ok(self.endpoints(values))
     }
 
@@ -166,10 +164,7 @@ impl LookupQuery<'_> {
 
     fn render(&self, endpoints: &[LookupEndpoint]) -> Result<String, Failure> {
         if let Some(format) = &self.format {
-            return endpoints
-                .iter()
-                .map(|endpoint| format.document(endpoint))
-                .collect();
+            return endpoints.iter().map(|endpoint| format.document(endpoint)).collect();
         }
         if self.session.is_json() {
             return Ok(serde_json::to_string(endpoints)? + "\n");
@@ -208,9 +203,9 @@ fn endpoint_from_key(name: &str, address: &str) -> Option<LookupEndpoint> {
 /// Whether a value is `host:port` without whitespace or control characters.
 fn is_address(value: &str) -> bool {
     let strange = |letter: char| letter.is_whitespace() || letter.is_control();
-    value.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(strange) && port.parse::<u16>().is_ok()
-    })
+    value
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && !host.contains(strange) && port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]

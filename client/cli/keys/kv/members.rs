@@ -54,10 +54,7 @@ fn print_member_statuses(members: Vec<Standing>, json: bool) -> Outcome {
     } in &members
     {
         let leader = if *is_leader { &member.id } else { "" };
-        print_line(&format!(
-            "{} isLearner={is_learner}",
-            format_member(member, leader)
-        ))?;
+        print_line(&format!("{} isLearner={is_learner}", format_member(member, leader)))?;
     }
     Ok(0)
 }
@@ -85,10 +82,7 @@ async fn add(session: &Session, name: &str, peer_url: &str) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_failed(error);
     let added = client.add_member(&[peer_url.to_owned()]).await.map_err(failed)?;
-    print_line(&format!(
-        "Added member named {name} with ID {} to cluster",
-        added.id
-    ))?;
+    print_line(&format!("Added member named {name} with ID {} to cluster", added.id))?;
     let members = client.members().await.map_err(failed)?;
     print(&etcd_environment(name, &added.id, &members))?;
     if session.style() == CliStyle::Berth {
@@ -103,9 +97,7 @@ async fn add(session: &Session, name: &str, peer_url: &str) -> Outcome {
 
 /// The command that starts the new member.
 fn start_command(name: &str, peer_url: &str, cluster: &str) -> String {
-    let address = peer_url
-        .split_once("://")
-        .map_or(peer_url, |(_, address)| address);
+    let address = peer_url.split_once("://").map_or(peer_url, |(_, address)| address);
     format!(
         "berth store --name {name} --initial-cluster-state existing --initial-cluster {cluster} \
          --listen-peer {address} --initial-advertise-peer-urls {peer_url}"
@@ -127,9 +119,7 @@ fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
 /// The `ETCD_*` environment variables to start the new member with.
 fn etcd_environment(name: &str, id: &str, members: &[Member]) -> String {
     let cluster = initial_cluster(name, id, members);
-    format!(
-        "\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
-    )
+    format!("\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n")
 }
 
 async fn remove(session: &Session, id: &str) -> Outcome {
@@ -182,9 +172,7 @@ fn resolve_member_id<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str,
     match named.as_slice() {
         [one] => Ok(&one.id),
         [] => Err(Failure::usage(format!("no member has the id or name {wanted:?}"))),
-        [_, _, ..] => Err(Failure::usage(format!(
-            "several members have the name {wanted:?}"
-        ))),
+        [_, _, ..] => Err(Failure::usage(format!("several members have the name {wanted:?}"))),
     }
 }
 
@@ -236,9 +224,7 @@ async fn check_cluster_health(session: &Session) -> Outcome {
         let shares_urls = shares_urls && !member.client_urls.is_empty();
         let (id, urls) = (&member.id, member.peer_urls.join(" "));
         if shares_urls && !accepts_peers(member).await {
-            print_line(&format!(
-                "member {id} is unreachable: [{urls}] are all unreachable"
-            ))?;
+            print_line(&format!("member {id} is unreachable: [{urls}] are all unreachable"))?;
         } else if shares_urls && let Some(fault) = remote_health_problem(session, member).await {
             print_line(&format!("member {id} is {fault} host {}", member.name))?;
         } else if check_member(session, member, cluster.as_deref()).await? {
@@ -258,11 +244,7 @@ async fn check_cluster_health(session: &Session) -> Outcome {
 async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
     let response = session.client().raw(Method::GET, &path, None).await.ok()?;
-    match serde_json::from_slice::<Health>(&response.body)
-        .ok()?
-        .health
-        .as_str()
-    {
+    match serde_json::from_slice::<Health>(&response.body).ok()?.health.as_str() {
         "false" => Some("unhealthy: got unhealthy result from"),
         "unknown" => Some("unreachable: got no result from"),
         _ => None,
@@ -316,23 +298,17 @@ async fn check_member(session: &Session, member: &Member, cluster: Option<&str>)
                 return Ok(true);
             }
             Ok(false) => {
-                print_line(&format!(
-                    "member {id} is unhealthy: got unhealthy result from {url}"
-                ))?;
+                print_line(&format!("member {id} is unhealthy: got unhealthy result from {url}"))?;
                 return Ok(false);
             }
             Err(error) => {
                 let reason = format!("Get \"{url}/health\": {}", failures::go_error_message(&error));
-                print_line(&format!(
-                    "failed to check the health of member {id} on {url}: {reason}"
-                ))?;
+                print_line(&format!("failed to check the health of member {id} on {url}: {reason}"))?;
             }
         }
     }
     let all = member.client_urls.join(" ");
-    print_line(&format!(
-        "member {id} is unreachable: [{all}] are all unreachable"
-    ))?;
+    print_line(&format!("member {id} is unreachable: [{all}] are all unreachable"))?;
     Ok(false)
 }
 

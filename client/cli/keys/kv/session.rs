@@ -4,8 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use berth_sdk::{
-    ClientTls, Endpoint, EtcdClient, Failures, KeyAnswer, KeysCall, MembersError, Method, TlsFiles,
-    parse_endpoints,
+    ClientTls, Endpoint, EtcdClient, Failures, KeyAnswer, KeysCall, MembersError, Method, TlsFiles, parse_endpoints,
 };
 use tokio::time::timeout;
 
@@ -151,10 +150,7 @@ impl Session {
         }
         match self.client.members().await {
             Ok(members) => {
-                let urls: Vec<String> = members
-                    .into_iter()
-                    .flat_map(|member| member.client_urls)
-                    .collect();
+                let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
                 if urls.is_empty() {
                     let given = self.endpoint_list(",");
                     note("etcd cluster has no published client endpoints.");
@@ -269,9 +265,7 @@ impl Session {
     pub(crate) fn members_failed(&self, error: MembersError) -> Failure {
         match (self.style, error) {
             (_, MembersError::Refused { message, .. }) => Failure::usage(message),
-            (CliStyle::Berth, MembersError::Unanswered(failures)) => {
-                exit::store_failure(failures.into_error())
-            }
+            (CliStyle::Berth, MembersError::Unanswered(failures)) => exit::store_failure(failures.into_error()),
             (CliStyle::Etcdctl, MembersError::Unanswered(failures)) => {
                 Failure::usage(failures::unavailable(failures.errors()))
             }

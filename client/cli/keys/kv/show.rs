@@ -22,11 +22,7 @@ pub(super) fn extended(response: &KeyAnswer) -> String {
     if let Some(before) = &response.event.prev_node {
         text.push_str(&format!("PrevNode.Value: {}\n", value(before)));
     }
-    text.push_str(&format!(
-        "TTL: {}\nIndex: {}\n",
-        node.ttl.unwrap_or(0),
-        response.index
-    ));
+    text.push_str(&format!("TTL: {}\nIndex: {}\n", node.ttl.unwrap_or(0), response.index));
     if response.event.action != "delete" {
         text.push_str(&format!("\n{}\n", value(node)));
     }

@@ -163,10 +163,7 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
             ))?;
         }
         RoleCommand::List => {
-            let roles = client
-                .roles()
-                .await
-                .map_err(|error| list_failed(session, error))?;
+            let roles = client.roles().await.map_err(|error| list_failed(session, error))?;
             if session.is_json() {
                 return print_json(&roles);
             }
@@ -212,11 +209,7 @@ async fn change(session: &Session, args: RoleChangeArgs, grant: bool) -> Outcome
 }
 
 fn permissions(path: String, access: AccessArgs) -> Permissions {
-    let AccessArgs {
-        read,
-        write,
-        readwrite,
-    } = access;
+    let AccessArgs { read, write, readwrite } = access;
     let list = |wanted: bool| wanted.then(|| vec![path.clone()]);
     Permissions {
         kv: KeyPermissions {

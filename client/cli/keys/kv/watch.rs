@@ -41,13 +41,7 @@ impl<'a> ChangeStream<'a> {
         Self::with_mode(session, key, recursive, after_index, true)
     }
 
-    fn with_mode(
-        session: &'a Session,
-        key: &'a str,
-        recursive: bool,
-        after_index: Option<u64>,
-        forever: bool,
-    ) -> Self {
+    fn with_mode(session: &'a Session, key: &'a str, recursive: bool, after_index: Option<u64>, forever: bool) -> Self {
         let next = wait_index(after_index);
         let source = if forever && session.style() == CliStyle::Berth {
             WatchMode::Forever {
@@ -89,9 +83,7 @@ impl<'a> ChangeStream<'a> {
 
 /// The `waitIndex` for an `--after-index` value. As in etcdctl, 0 means unset.
 fn wait_index(index: Option<u64>) -> Option<u64> {
-    index
-        .filter(|index| *index > 0)
-        .map(|index| index.saturating_add(1))
+    index.filter(|index| *index > 0).map(|index| index.saturating_add(1))
 }
 
 pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
@@ -108,10 +100,7 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
             continue;
         }
         if args.recursive {
-            print_line(&format!(
-                "[{}] {}",
-                response.event.action, response.event.node.key
-            ))?;
+            print_line(&format!("[{}] {}", response.event.action, response.event.node.key))?;
         }
         session.show(&response)?;
         if !args.forever {
@@ -128,11 +117,7 @@ pub(super) fn signal_exit_code(session: &Session, signal: &str) -> u8 {
     }
 }
 
-pub(crate) async fn exec_watch(
-    session: &Session,
-    mut changes: ChangeStream<'_>,
-    command: &[OsString],
-) -> Outcome {
+pub(crate) async fn exec_watch(session: &Session, mut changes: ChangeStream<'_>, command: &[OsString]) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let Some((program, args)) = command.split_first() else {
         return Err(session.usage("key and command to exec required"));

@@ -159,8 +159,7 @@ impl LockQueue for KeyQueue<'_> {
             }
             Ok(())
         };
-        left.await
-            .map_err(|failures: Failures| failures.into_error().chain())
+        left.await.map_err(|failures: Failures| failures.into_error().chain())
     }
 }
 

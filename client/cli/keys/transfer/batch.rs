@@ -36,11 +36,7 @@ impl Batch {
     /// Writes the keys and returns each line's result, stopping at the first whose outcome is unknown.
     pub(super) async fn write(self, session: Session, skip_existing: bool) -> Vec<(u64, String, LineResult)> {
         if let [(number, first), _, ..] = &self.lines[..] {
-            match session
-                .client()
-                .transaction(&self.transaction(skip_existing))
-                .await
-            {
+            match session.client().transaction(&self.transaction(skip_existing)).await {
                 Ok(_) => {
                     let lines = self.lines.into_iter();
                     return lines
@@ -48,11 +44,7 @@ impl Batch {
                         .collect();
                 }
                 Err(error) if error.may_pass() && !error.knows_no_transactions() => {
-                    return vec![(
-                        *number,
-                        first.key.clone(),
-                        LineResult::Indeterminate(error.into()),
-                    )];
+                    return vec![(*number, first.key.clone(), LineResult::Indeterminate(error.into()))];
                 }
                 // The store does not support transactions, or rejected a key. Fall back to single writes to
                 // find out which.

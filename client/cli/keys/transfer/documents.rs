@@ -138,9 +138,6 @@ mod tests {
         let v3 = keys("{\n \"header\": {},\n \"kvs\": []\n}");
         assert!(v3.starts_with("line 2: unknown field `header`"), "{v3}");
         let cut = keys("{\n \"key\": \"/a\"");
-        assert_eq!(
-            cut,
-            format!("line 2: unexpected end of input; {INPUT_FORMAT_HINT}")
-        );
+        assert_eq!(cut, format!("line 2: unexpected end of input; {INPUT_FORMAT_HINT}"));
     }
 }

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use berth_etcd3::kv::{
-    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-};
+use berth_etcd3::kv::{DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use berth_etcd3::watch::{EventType, WatchResponse};
 use berth_etcd3::{Bytes, Done};
 use berth_sdk::{EtcdClient, SdkError, V3Error};
@@ -87,8 +85,7 @@ impl Mirror {
             self.revision
         ));
         let followed = self.follow(&mut stop).await;
-        followed
-            .with_context(|| format!("changes after etcd's revision {} may be missing", self.revision))?;
+        followed.with_context(|| format!("changes after etcd's revision {} may be missing", self.revision))?;
         self.leases.copy_all().await?;
         note(&format!(
             "berth: copied all changes up to etcd's revision {}",

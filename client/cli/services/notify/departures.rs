@@ -58,17 +58,12 @@ impl DepartureTracker {
             let now = after.get(service).map(Vec::as_slice).unwrap_or_default();
             for endpoint in endpoints {
                 let instance = holders.owner_of(endpoint);
-                if now
-                    .iter()
-                    .any(|found| is_same_endpoint(found, endpoint, instance))
-                {
+                if now.iter().any(|found| is_same_endpoint(found, endpoint, instance)) {
                     continue;
                 }
                 let left = count_same_port(now, endpoint);
                 let has_moved = match instance {
-                    Some(known) => later
-                        .iter()
-                        .any(|found| found.id == known.id && found.state == HEALTHY),
+                    Some(known) => later.iter().any(|found| found.id == known.id && found.state == HEALTHY),
                     // A restarted instance usually has a new address, so compare the counts.
                     None => left >= count_same_port(endpoints, endpoint),
                 };
@@ -86,12 +81,9 @@ impl DepartureTracker {
                 let remaining = departure.services.entry(service.clone()).or_insert(left);
                 *remaining = left.min(*remaining);
                 if departure.reason.is_empty() {
-                    let reported = instance
-                        .and_then(|instance| self.reported_reason(new, service, &instance.id, &later));
-                    let expired = change
-                        .expired
-                        .iter()
-                        .any(|key| old.get(key) == Some(&endpoint.address));
+                    let reported =
+                        instance.and_then(|instance| self.reported_reason(new, service, &instance.id, &later));
+                    let expired = change.expired.iter().any(|key| old.get(key) == Some(&endpoint.address));
                     departure.reason = reported.unwrap_or_else(|| inferred_reason(expired).to_owned());
                 }
             }
@@ -119,13 +111,7 @@ impl DepartureTracker {
     }
 
     /// The reason reported by the instance's host, from its current document or its latest change log entry.
-    fn reported_reason(
-        &self,
-        files: &KeyValueMap,
-        service: &str,
-        id: &str,
-        documents: &[Instance],
-    ) -> Option<String> {
+    fn reported_reason(&self, files: &KeyValueMap, service: &str, id: &str, documents: &[Instance]) -> Option<String> {
         let now = documents.iter().find(|instance| instance.id == id);
         if let Some(now) = now.filter(|now| !now.state.is_empty()) {
             return Some(format_state(&now.state, &now.reason));
@@ -181,12 +167,7 @@ mod tests {
         let text = |gone: &Departure| {
             let addresses: Vec<&str> = gone.addresses.iter().map(String::as_str).collect();
             let reason = gone.reason.split(':').next().unwrap_or_default();
-            format!(
-                "{:?} {}{} {reason}",
-                gone.services,
-                gone.name,
-                addresses.join("+")
-            )
+            format!("{:?} {}{} {reason}", gone.services, gone.name, addresses.join("+"))
         };
         gone.iter().map(text).collect()
     }
@@ -195,11 +176,7 @@ mod tests {
     fn reports_only_departed_instances() {
         let mut tracker = DepartureTracker::new("/s", Vec::new());
         let none: [&str; 0] = [];
-        let two = [
-            ("web/80-tcp", "a:80"),
-            ("web/80-tcp.1", "b:80"),
-            ("db/1-tcp", "c:1"),
-        ];
+        let two = [("web/80-tcp", "a:80"), ("web/80-tcp.1", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(observe(&mut tracker, &two, &[]), none);
         // The second instance takes over the first one's key.
         let one = [("web/80-tcp", "b:80"), ("db/1-tcp", "c:1")];
@@ -221,8 +198,7 @@ mod tests {
 
     #[test]
     fn one_address_on_two_hosts_is_two_instances() {
-        let document =
-            |id: &str| format!(r#"{{"id":"{id}","state":"healthy","ports":[{{"address":"a:80"}}]}}"#);
+        let document = |id: &str| format!(r#"{{"id":"{id}","state":"healthy","ports":[{{"address":"a:80"}}]}}"#);
         let (one, two) = (document("1"), document("2"));
         let both = [
             ("web/80-tcp", "a:80"),

@@ -69,8 +69,7 @@ impl Receiver {
         let call = Call::new(Method::POST, url.path.clone()).body("application/json", document.to_owned());
         let transport = Transport::new(url.server.clone());
         let response = timeout(ATTEMPT_TIMEOUT, transport.send(call)).await;
-        let response =
-            response.map_err(|_| format!("{} did not answer within {ATTEMPT_TIMEOUT:?}", url.server))?;
+        let response = response.map_err(|_| format!("{} did not answer within {ATTEMPT_TIMEOUT:?}", url.server))?;
         let status = response.map_err(|error| error.chain())?.status;
         if status.is_success() {
             Ok(())

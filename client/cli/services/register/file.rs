@@ -29,9 +29,7 @@ struct Setting {
 /// Loads a services file. Errors include the file name and line.
 pub(super) fn load(file: &Path) -> Result<Vec<ServiceFlags>, String> {
     let text = config_file::read(file)?;
-    let is_toml = file
-        .extension()
-        .is_some_and(|end| end.eq_ignore_ascii_case("toml"));
+    let is_toml = file.extension().is_some_and(|end| end.eq_ignore_ascii_case("toml"));
     let found = read(file, &text, is_toml)?;
     // Reject an empty file: an editor may have truncated it while saving.
     if found.is_empty() {
@@ -49,12 +47,10 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
     };
     let mut found: Vec<ServiceFlags> = Vec::new();
     for entry in entries {
-        let error_at =
-            |line: usize, what: &str| format!("{} line {line}: {}: {what}", file.display(), entry.name);
+        let error_at = |line: usize, what: &str| format!("{} line {line}: {}: {what}", file.display(), entry.name);
         let mut args = Vec::new();
         for Setting { flag, value, line } in &entry.settings {
-            let arg = flag_of(&command, flag)
-                .ok_or_else(|| error_at(*line, &format!("there is no setting {flag}")))?;
+            let arg = flag_of(&command, flag).ok_or_else(|| error_at(*line, &format!("there is no setting {flag}")))?;
             config_file::validate_value(arg, value).map_err(|why| error_at(*line, &why))?;
             args.push(format!("--{flag}={value}"));
         }
@@ -144,8 +140,7 @@ fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, S
             let at = value.span().start;
             let flag: &str = flag.get_ref();
             let arg = flag_of(command, flag);
-            let arg =
-                arg.ok_or_else(|| error_at(at, &format!("{}: there is no setting {flag}", name.get_ref())))?;
+            let arg = arg.ok_or_else(|| error_at(at, &format!("{}: there is no setting {flag}", name.get_ref())))?;
             let value = config_file::to_flag_value(value.get_ref(), arg);
             Ok(Setting {
                 flag: flag.to_owned(),
@@ -209,25 +204,16 @@ mod tests {
     #[test]
     fn errors_include_line_number() {
         for (text, expected) in [
-            (
-                "db:\n  addr: x:1\n  port: 1",
-                "f line 3: db: there is no setting port",
-            ),
+            ("db:\n  addr: x:1\n  port: 1", "f line 3: db: there is no setting port"),
             ("db:\n  check: tcp", "f line 1: db: addr is missing"),
             ("a/b:\n  addr: x:1", "f line 1: a/b: invalid value 'a/b'"),
             ("\ndb:\n  addr: x", "f line 3: db: invalid value 'x'"),
-            (
-                "db:\n  addr: x:1\ndb:\n  addr: x:2",
-                "f line 3: db: duplicate service",
-            ),
+            ("db:\n  addr: x:1\ndb:\n  addr: x:2", "f line 3: db: duplicate service"),
             (
                 "db:\n  addr: x:1\ne:\n  name: db\n  addr: x:1",
                 "f line 3: e: duplicate service at x:1/tcp",
             ),
-            (
-                "db:\n  addr: x:1\n  addr: x:2",
-                "f line 3: db: duplicate setting addr",
-            ),
+            ("db:\n  addr: x:1\n  addr: x:2", "f line 3: db: duplicate setting addr"),
             ("- db", "f line 1: services are names"),
             ("db: x:1", "f line 1: services are names"),
         ] {

@@ -79,9 +79,7 @@ impl LocalRegistry {
 
     fn publish(&self) {
         let instances = self.instances.values();
-        let list: Vec<_> = instances
-            .map(|instance| Arc::new(instance.registration()))
-            .collect();
+        let list: Vec<_> = instances.map(|instance| Arc::new(instance.registration())).collect();
         self.sender.send_if_modified(|known| {
             let is_new = **known != list;
             *known = Arc::new(list);
@@ -138,10 +136,7 @@ fn registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Reg
         endpoints: vec![RegisteredPort {
             port: address.port,
             protocol: address.protocol.clone(),
-            address: address
-                .host
-                .as_ref()
-                .map(|host| format!("{host}:{}", address.port)),
+            address: address.host.as_ref().map(|host| format!("{host}:{}", address.port)),
             published: None,
         }],
         ..Registration::default()
@@ -167,10 +162,7 @@ mod tests {
     async fn publishes_healthy_and_unhealthy_instances() {
         let flags = |name: &str, addr: &[&str]| ServiceFlags {
             name: Some(name.to_owned()),
-            addr: addr
-                .iter()
-                .map(|text| text.parse().expect("an address"))
-                .collect(),
+            addr: addr.iter().map(|text| text.parse().expect("an address")).collect(),
             tag: vec!["a,b".to_owned(), "c".to_owned()],
             check: None,
             interval: std::time::Duration::from_millis(10),
@@ -195,13 +187,8 @@ mod tests {
         assert_eq!(db.endpoints[0].address.as_deref(), Some("h:1"));
         assert_eq!(db.service_variables["SERVICE_TAGS"], r"a\,b,c");
         let is_settled = |list: &Registrations| {
-            let state = |name: &str| {
-                list.iter()
-                    .find(|found| found.name == name)
-                    .map(|found| found.state)
-            };
-            state("checked") == Some(InstanceState::Healthy)
-                && state("failing") == Some(InstanceState::Unhealthy)
+            let state = |name: &str| list.iter().find(|found| found.name == name).map(|found| found.state);
+            state("checked") == Some(InstanceState::Healthy) && state("failing") == Some(InstanceState::Unhealthy)
         };
         tokio::select! {
             () = registry.follow() => {}

@@ -47,9 +47,7 @@ pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> 
     let owner = ownership.owner.is_none_or(|owner| {
         owner.user.is_none_or(|user| user == old.uid()) && owner.group.is_none_or(|group| group == old.gid())
     });
-    mode && owner
-        && old.len() == text.len() as u64
-        && fs::read(target).is_ok_and(|known| known == text.as_bytes())
+    mode && owner && old.len() == text.len() as u64 && fs::read(target).is_ok_and(|known| known == text.as_bytes())
 }
 
 impl StagedFile {
@@ -86,8 +84,7 @@ impl StagedFile {
         let user = owner.user.or(old.as_ref().map(MetadataExt::uid));
         let group = owner.group.or(old.as_ref().map(MetadataExt::gid));
         let created = file.metadata()?;
-        if user.is_some_and(|user| user != created.uid()) || group.is_some_and(|group| group != created.gid())
-        {
+        if user.is_some_and(|user| user != created.uid()) || group.is_some_and(|group| group != created.gid()) {
             fchown(file, user, group)?;
         }
         let mode = ownership.mode.or(old.map(|old| old.mode() & MODE_BITS));
@@ -104,8 +101,7 @@ impl StagedFile {
 
     /// Whether the temporary path still refers to our file. Another process with the same target uses the same path.
     fn owns_path(&self) -> bool {
-        let same =
-            |own: fs::Metadata, found: fs::Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
+        let same = |own: fs::Metadata, found: fs::Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
         let found = fs::symlink_metadata(&self.path);
         self.file
             .metadata()
@@ -151,18 +147,13 @@ mod tests {
             owner: None,
         };
         put(&target, "one", Ownership::default());
-        assert_eq!(
-            fs::metadata(&target).expect("a file").mode() & MODE_BITS,
-            NEW_MODE
-        );
+        assert_eq!(fs::metadata(&target).expect("a file").mode() & MODE_BITS, NEW_MODE);
         put(&target, "two", mode(0o4640));
         std::os::unix::fs::symlink("x.conf", &link).expect("a link");
         put(&link, "three", Ownership::default());
         assert!(fs::symlink_metadata(&link).expect("a link").is_symlink());
         assert_eq!(fs::metadata(&target).expect("a file").mode() & MODE_BITS, 0o4640);
-        assert!(
-            is_up_to_date(&target, "three", mode(0o4640)) && !is_up_to_date(&target, "three", mode(0o600))
-        );
+        assert!(is_up_to_date(&target, "three", mode(0o4640)) && !is_up_to_date(&target, "three", mode(0o600)));
         assert!(!is_up_to_date(&target, "other", Ownership::default()));
         drop(StagedFile::write(&target, "never", Ownership::default()).expect("a file"));
         assert_eq!(fs::read(&target).expect("a file"), b"three");

@@ -11,11 +11,7 @@ pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, Str
         let end = after.split_once("}}");
         let placeholder = end.and_then(|(inside, _)| {
             let inside = inside.strip_prefix('-').unwrap_or(inside);
-            inside
-                .strip_suffix('-')
-                .unwrap_or(inside)
-                .trim()
-                .strip_prefix('.')
+            inside.strip_suffix('-').unwrap_or(inside).trim().strip_prefix('.')
         });
         let path = match placeholder {
             Some("src") => src,
@@ -67,11 +63,7 @@ mod tests {
         ] {
             assert_eq!(odd(command), Ok(expected.to_owned()), "{command}");
         }
-        let plain = line(
-            "nginx -t -c \"{{.src}}\"",
-            Path::new("/etc/.x.berth"),
-            Path::new("/x"),
-        );
+        let plain = line("nginx -t -c \"{{.src}}\"", Path::new("/etc/.x.berth"), Path::new("/x"));
         assert_eq!(plain, Ok("nginx -t -c \"/etc/.x.berth\"".to_owned()));
         assert!(odd("{{.scr}}").is_err_and(|why| why.contains("there is no {{.scr}}")));
     }

@@ -38,10 +38,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
     match value {
         Value::Map(fields) => match value.field(name) {
             Some(found) => Ok(found.clone()),
-            None => match RECORDS
-                .into_iter()
-                .find(|record| has_exact_fields(fields, record))
-            {
+            None => match RECORDS.into_iter().find(|record| has_exact_fields(fields, record)) {
                 Some(record) => Err(format!("there is no .{name}, only .{}", record.join(", ."))),
                 // Fields of parsed JSON are optional.
                 None => Ok(Value::Nil),
@@ -54,15 +51,12 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
         Value::List(_) => Err(format!(
             ".{name}: this is a list; {{{{range}}}} goes through what is in it"
         )),
-        Value::Bool(_)
-        | Value::Int(_)
-        | Value::Uint(_)
-        | Value::Float(_)
-        | Value::String(_)
-        | Value::Function(_) => Err(format!(
-            ".{name}: a value of the type {} has no fields",
-            value.type_name()
-        )),
+        Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Float(_) | Value::String(_) | Value::Function(_) => {
+            Err(format!(
+                ".{name}: a value of the type {} has no fields",
+                value.type_name()
+            ))
+        }
     }
 }
 

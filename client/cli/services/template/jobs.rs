@@ -81,9 +81,9 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     for job in &jobs {
         // Validate the commands now rather than when a file first changes.
         for (flag, command) in [("--check", &job.check), ("--reload", &job.reload)] {
-            let found = command.as_ref().map_or(Ok(String::new()), |command| {
-                line(command, Path::new(""), Path::new(""))
-            });
+            let found = command
+                .as_ref()
+                .map_or(Ok(String::new()), |command| line(command, Path::new(""), Path::new("")));
             found.map_err(|why| format!("{flag}: {why}"))?;
         }
     }
@@ -93,11 +93,7 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
 /// Lists the resource files in a directory, or in its `conf.d` subdirectory if it has one.
 fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let below = directory.join("conf.d");
-    let directory = if below.is_dir() {
-        below.as_path()
-    } else {
-        directory
-    };
+    let directory = if below.is_dir() { below.as_path() } else { directory };
     let path_error = |error: std::io::Error| format!("{}: {error}", directory.display());
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).map_err(path_error)? {
@@ -120,10 +116,7 @@ fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
 fn is_resource(file: &Path) -> bool {
     let is_toml = file.extension().is_some_and(|end| end == "toml");
     let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
-    text.is_some_and(|text| {
-        text.lines()
-            .any(|line| line.trim_start().starts_with("[template]"))
-    })
+    text.is_some_and(|text| text.lines().any(|line| line.trim_start().starts_with("[template]")))
 }
 
 fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
@@ -162,9 +155,7 @@ fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
         scope: Scope::new(&prefix.unwrap_or(template.prefix), &template.keys),
         ownership: Ownership {
             mode: mode.or(args.mode),
-            owner: Some(owner)
-                .filter(|owner| *owner != Owner::default())
-                .or(args.owner),
+            owner: Some(owner).filter(|owner| *owner != Owner::default()).or(args.owner),
         },
         check: command(template.check_cmd, &args.check),
         reload: command(template.reload_cmd, &args.reload),

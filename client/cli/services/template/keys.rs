@@ -65,10 +65,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Sc
 }
 
 fn value(files: Files, key: &str) -> Option<String> {
-    files
-        .into_iter()
-        .find(|(name, _)| name == key)
-        .map(|(_, value)| value)
+    files.into_iter().find(|(name, _)| name == key).map(|(_, value)| value)
 }
 
 /// A key-value record with confd's field names.
@@ -97,9 +94,7 @@ fn names(files: &[(String, String)], directory: &str, only_directories: bool) ->
         if key == directory {
             return (!only_directories).then(|| base(key).to_owned());
         }
-        let below = key
-            .strip_prefix(directory.trim_end_matches('/'))?
-            .strip_prefix('/')?;
+        let below = key.strip_prefix(directory.trim_end_matches('/'))?.strip_prefix('/')?;
         match below.split_once('/') {
             Some((name, _)) => Some(name.to_owned()),
             None => (!only_directories).then(|| below.to_owned()),
@@ -115,19 +110,11 @@ mod tests {
     #[test]
     fn listings_have_names_only() {
         let files = ["/a/b/c", "/a/b/d", "/a/e"].map(|key| (key.to_owned(), String::new()));
-        let list = |directory, only| {
-            names(&files, directory, only)
-                .into_iter()
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
+        let list = |directory, only| names(&files, directory, only).into_iter().collect::<Vec<_>>().join(" ");
         assert_eq!(list("/a", false), "b e");
         assert_eq!(list("/a", true), "b");
         assert_eq!(list("/", false), "a");
-        assert_eq!(
-            names(&files[2..], "/a/e", false).into_iter().collect::<Vec<_>>(),
-            ["e"]
-        );
+        assert_eq!(names(&files[2..], "/a/e", false).into_iter().collect::<Vec<_>>(), ["e"]);
         assert!(names(&files[2..], "/a/e", true).is_empty());
     }
 }

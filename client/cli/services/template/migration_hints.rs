@@ -13,9 +13,7 @@ pub(super) fn replacement_hint(function: &str) -> Option<&'static str> {
         }
         "byKey" | "byTag" => "write {{if contains .Tags \"TAG\"}} inside of {{range}}",
         "parseJSON" => "write json",
-        "toJSON" | "toJSONPretty" | "toUnescapedJSON" => {
-            "write json, which encodes everything except strings"
-        }
+        "toJSON" | "toJSONPretty" | "toUnescapedJSON" => "write json, which encodes everything except strings",
         "parseInt" | "parseUint" | "parseFloat" => "write atoi",
         "subtract" => "write sub 5 2",
         "multiply" => "write mul 5 2",

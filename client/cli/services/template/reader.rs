@@ -100,10 +100,7 @@ fn is_hidden_below(directory: &str, key: &str) -> bool {
 
 /// Normalizes a key: a leading slash, no trailing slash and no repeated slashes.
 pub(super) fn normalize_key(key: &str) -> String {
-    let parts: Vec<&str> = key
-        .split('/')
-        .filter(|part| !part.is_empty() && *part != ".")
-        .collect();
+    let parts: Vec<&str> = key.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     format!("/{}", parts.join("/"))
 }
 

@@ -31,12 +31,7 @@ impl Scope {
     }
 
     /// The visible keys and values at or below `key`, with the prefix stripped.
-    pub(super) fn files(
-        &self,
-        reader: &StoreReader,
-        args: Arguments<'_>,
-        key: &str,
-    ) -> Result<Files, TemplateError> {
+    pub(super) fn files(&self, reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Files, TemplateError> {
         let found = reader.files(&self.full_key(key));
         let mut found = found.map_err(|why| args.error(&why))?;
         for (name, _) in &mut found {
@@ -64,10 +59,7 @@ mod tests {
         let whole = |prefix: &str, key: &str| Scope::new(prefix, &[]).full_key(key);
         assert_eq!(whole("/prod", "/db/url"), "/prod/db/url");
         assert_eq!(whole("prod/", "/"), "/prod");
-        assert_eq!(
-            (whole("", "/a"), whole("/", "/")),
-            ("/a".to_owned(), "/".to_owned())
-        );
+        assert_eq!((whole("", "/a"), whole("/", "/")), ("/a".to_owned(), "/".to_owned()));
         let scope = Scope::new("", &["/web".to_owned(), "db/".to_owned()]);
         let seen = ["/web", "/web/a", "/webs", "/db/url", "/x"].map(|name| scope.is_visible(name));
         assert_eq!(seen, [true, true, false, true, false]);

@@ -13,8 +13,8 @@ use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, 
 
 /// Fields of an endpoint record. Lower-case names follow `berth lookup`, capitalized ones consul-template.
 pub(super) const ENDPOINT_FIELDS: [&str; 14] = [
-    "address", "host", "port", "protocol", "name", "service", "tags", "id", "Address", "Port", "Name",
-    "Tags", "ID", "Node",
+    "address", "host", "port", "protocol", "name", "service", "tags", "id", "Address", "Port", "Name", "Tags", "ID",
+    "Node",
 ];
 
 /// Fields of a record returned by `services`.
@@ -69,10 +69,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
 /// Strips consul-template's health filter (`|passing`) from a name. Only healthy instances are registered anyway.
 fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a str, TemplateError> {
     let (name, health) = query.split_once('|').unwrap_or((query, "passing"));
-    if let Some(other) = health
-        .split(',')
-        .find(|state| !["passing", "warning"].contains(state))
-    {
+    if let Some(other) = health.split(',').find(|state| !["passing", "warning"].contains(state)) {
         let why = format!("{query:?}: only instances that work are registered: leave out {other:?}");
         return Err(args.error(&why));
     }
@@ -84,12 +81,7 @@ fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a st
 }
 
 /// A service's endpoints, filtered by port if one was given.
-fn endpoints(
-    store: &StoreReader,
-    args: Arguments<'_>,
-    prefix: &str,
-    name: &str,
-) -> Result<Vec<Value>, TemplateError> {
+fn endpoints(store: &StoreReader, args: Arguments<'_>, prefix: &str, name: &str) -> Result<Vec<Value>, TemplateError> {
     if let Some(reason) = key_segment_error(name) {
         return Err(args.error(&format!("{name:?} cannot be the name of a service: {reason}")));
     }
@@ -132,10 +124,7 @@ fn read_endpoints(
 /// Reads the instance documents that engines publish. Older engines publish none.
 fn documents(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec<Instance>, TemplateError> {
     let files = reader.files(key).map_err(|why| args.error(&why))?;
-    Ok(files
-        .iter()
-        .map(|(_, document)| Instance::new(document))
-        .collect())
+    Ok(files.iter().map(|(_, document)| Instance::new(document)).collect())
 }
 
 /// Filters endpoints by the optional port argument after the service name.

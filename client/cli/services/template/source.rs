@@ -14,8 +14,8 @@ use crate::format::blocks;
 
 /// Go's built-in template functions.
 const BUILT_IN: [&str; 19] = [
-    "and", "call", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print",
-    "printf", "println", "slice", "urlquery",
+    "and", "call", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print", "printf",
+    "println", "slice", "urlquery",
 ];
 
 /// A parsed template.
@@ -104,9 +104,7 @@ mod tests {
             Arc::new(|_| Err(TemplateError::Exec("no such key".to_owned()))),
         );
         let source = ParsedTemplate::parse(Path::new("f"), text, functions);
-        source
-            .and_then(|source| source.render())
-            .unwrap_or_else(|error| error)
+        source.and_then(|source| source.render()).unwrap_or_else(|error| error)
     }
 
     #[test]
@@ -147,20 +145,14 @@ mod tests {
                 "f line 2: .Valu has no value outside of {{range}} and {{with}}",
             ),
             ("{{if $.x}}{{end}}", "f line 1: .x has no value outside"),
-            (
-                "{{if false}}\n{{$x}}{{end}}",
-                "f line 2: there is no variable $x: ",
-            ),
+            ("{{if false}}\n{{$x}}{{end}}", "f line 2: there is no variable $x: "),
             (
                 "{{if true}}{{$x := 1}}{{end}}{{$x}}",
                 "f line 1: there is no variable $x: ",
             ),
             ("{{$x = 1}}", "f line 1: there is no variable $x: "),
             ("{{range 1}}\n{{index $ \"a\"}}{{end}}", "f line 2: "),
-            (
-                "{{with \"a\"}}{{.Key}}{{end}}",
-                "f line 1: .Key: this is a text; gets ",
-            ),
+            ("{{with \"a\"}}{{.Key}}{{end}}", "f line 1: .Key: this is a text; gets "),
             (
                 "{{with \"a\"}}{{.x}}{{end}}",
                 "f line 1: .x: a value of the type string has",
@@ -191,8 +183,7 @@ mod tests {
 
     #[test]
     fn line_markers_do_not_affect_output() {
-        let text =
-            "a {{- range $at := len \"abc\"}}{{$at}}{{if eq $at 1}}{{break}}{{end}}{{end}}\n{{/* x */ -}}\nb";
+        let text = "a {{- range $at := len \"abc\"}}{{$at}}{{if eq $at 1}}{{break}}{{end}}{{end}}\n{{/* x */ -}}\nb";
         assert_eq!(render(text), "a01\nb");
     }
 }

@@ -105,12 +105,8 @@ fn dir(path: &str) -> &str {
 fn add_string_functions(functions: &mut FuncMap) {
     register(functions, "base", |args| Ok(text(base(&args.text(0)?))));
     register(functions, "dir", |args| Ok(text(dir(&args.text(0)?))));
-    register(functions, "toUpper", |args| {
-        Ok(text(args.text(0)?.to_uppercase()))
-    });
-    register(functions, "toLower", |args| {
-        Ok(text(args.text(0)?.to_lowercase()))
-    });
+    register(functions, "toUpper", |args| Ok(text(args.text(0)?.to_uppercase())));
+    register(functions, "toLower", |args| Ok(text(args.text(0)?.to_lowercase())));
     register(functions, "contains", |args| {
         let (whole, part) = (args.value(0)?, args.value(1)?);
         // Also accept lists, such as service tags, and consul-template's argument order.
@@ -133,11 +129,7 @@ fn add_string_functions(functions: &mut FuncMap) {
     });
     register(functions, "replace", |args| {
         let (whole, old, new) = (args.text(0)?, args.text(1)?, args.text(2)?);
-        let times = if args.values.len() > 3 {
-            args.number(3)?
-        } else {
-            -1
-        };
+        let times = if args.values.len() > 3 { args.number(3)? } else { -1 };
         // A negative count replaces all occurrences.
         let times = usize::try_from(times).unwrap_or(usize::MAX);
         Ok(text(whole.replacen(&old, &new, times)))
@@ -263,9 +255,7 @@ fn add_number_functions(functions: &mut FuncMap) {
 fn add_environment_functions(functions: &mut FuncMap) {
     for name in ["getenv", "env"] {
         register(functions, name, |args| {
-            let found = std::env::var(args.text(0)?)
-                .ok()
-                .filter(|value| !value.is_empty());
+            let found = std::env::var(args.text(0)?).ok().filter(|value| !value.is_empty());
             match found {
                 Some(value) => Ok(text(value)),
                 None if args.values.len() > 1 => Ok(text(args.text(1)?)),
@@ -304,9 +294,7 @@ mod tests {
         let mut functions = FuncMap::new();
         add(&mut functions);
         let source = ParsedTemplate::parse(Path::new("f"), template, functions);
-        source
-            .and_then(|source| source.render())
-            .unwrap_or_else(|error| error)
+        source.and_then(|source| source.render()).unwrap_or_else(|error| error)
     }
 
     #[test]
@@ -325,10 +313,7 @@ mod tests {
                 r#"{{replace "a-b-c" "-" "_" -1}} {{replace "a-b-c" "-" "_" 1}}"#,
                 "a_b_c a_b-c",
             ),
-            (
-                r#"{{toUpper "a"}}{{"B" | toLower}}{{trimSuffix "x.y" ".y"}}"#,
-                "Abx",
-            ),
+            (r#"{{toUpper "a"}}{{"B" | toLower}}{{trimSuffix "x.y" ".y"}}"#, "Abx"),
             (r#"{{if contains "abc" "b"}}yes{{end}}"#, "yes"),
             (
                 r#"{{$data := json "{\"Id\":\"h1\",\"port\":8080,\"l\":[1,2]}"}}{{$data.Id}} {{$data.port}}{{range $data.l}} {{.}}{{end}}"#,
@@ -336,10 +321,7 @@ mod tests {
             ),
             (r#"{{range jsonArray "[\"a\",\"b\"]"}}{{.}},{{end}}"#, "a,b,"),
             (r#"{{json (map "a" 1 "b" "x")}}"#, r#"{"a":1,"b":"x"}"#),
-            (
-                r#"{{$m := map "port" 92}}{{index $m "port"}} {{$m.port}}"#,
-                "92 92",
-            ),
+            (r#"{{$m := map "port" 92}}{{index $m "port"}} {{$m.port}}"#, "92 92"),
             (
                 r#"{{add 1 2}} {{sub 1 2}} {{mul 2 3}} {{div 7 2}} {{mod 7 2}} {{atoi "5"}}"#,
                 "3 -1 6 3 1 5",
@@ -364,10 +346,7 @@ mod tests {
                 "f line 2: json: EOF while parsing an object at line 1 column 1",
             ),
             (r#"{{split "a"}}"#, "f line 1: split: it needs 2 arguments"),
-            (
-                r#"{{seq 1 1000000000}}"#,
-                "f line 1: seq: the sequence is too long",
-            ),
+            (r#"{{seq 1 1000000000}}"#, "f line 1: seq: the sequence is too long"),
         ] {
             assert_eq!(render(template), expected, "{template}");
         }
@@ -376,10 +355,7 @@ mod tests {
     #[test]
     fn functions_match_consul_template() {
         for (template, expected) in [
-            (
-                r#"{{"a,b" | split "," | join ";"}} {{"a.b" | split ","}}"#,
-                "a;b [a.b]",
-            ),
+            (r#"{{"a,b" | split "," | join ";"}} {{"a.b" | split ","}}"#, "a;b [a.b]"),
             (
                 r#"{{$l := split "a b" " "}}{{$l | contains "a"}} {{contains "c" $l}} {{in $l "b"}} {{"abc" | contains "b"}}"#,
                 "true false true true",

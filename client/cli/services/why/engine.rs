@@ -41,9 +41,7 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
         return ContainerLookup::Missing;
     };
     let cluster = if let Endpoint::Unix(socket) = own.endpoint() {
-        Some(EngineClient::unix(
-            &socket.with_file_name(berth_wire::cluster::SOCKET),
-        ))
+        Some(EngineClient::unix(&socket.with_file_name(berth_wire::cluster::SOCKET)))
     } else {
         None
     };
@@ -63,19 +61,13 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
 /// The names of the cluster's hosts that do not respond.
 pub(super) async fn unresponsive_hosts(global: &GlobalFlags) -> Vec<String> {
     let hosts = async { containers::client(global).ok()?.hosts().await.ok() };
-    let hosts = timeout(ENGINE_TIMEOUT, hosts)
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_default();
+    let hosts = timeout(ENGINE_TIMEOUT, hosts).await.ok().flatten().unwrap_or_default();
     let silent = hosts.into_iter().filter(|row| row.silent.is_some());
     silent.map(|row| row.host.name).collect()
 }
 
 fn is_short_id(container: &ContainerInspect, name: &str) -> bool {
-    name.len() < MIN_ID_PREFIX_LEN
-        && container.id.starts_with(name)
-        && container.name.trim_start_matches('/') != name
+    name.len() < MIN_ID_PREFIX_LEN && container.id.starts_with(name) && container.name.trim_start_matches('/') != name
 }
 
 fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
@@ -107,9 +99,7 @@ fn reason(container: &ContainerInspect) -> Option<String> {
         Some("it has no ports: publish one with -p, or name one with --expose".to_owned())
     } else if container.host_config.network_mode == "none" {
         Some("it has no network".to_owned())
-    } else if config.env.iter().any(|variable| ignored(variable))
-        || config.labels.contains_key("SERVICE_IGNORE")
-    {
+    } else if config.env.iter().any(|variable| ignored(variable)) || config.labels.contains_key("SERVICE_IGNORE") {
         Some("SERVICE_IGNORE is set".to_owned())
     } else {
         let unhealthy = health.filter(|health| health.status == "unhealthy");

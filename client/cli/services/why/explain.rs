@@ -92,8 +92,7 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
                 evidence.silent_hosts.join(", ")
             ),
             None if matches!(evidence.container, ContainerLookup::Incomplete) => {
-                "no service has this name, and a host that may have such a container does not respond"
-                    .to_owned()
+                "no service has this name, and a host that may have such a container does not respond".to_owned()
             }
             None => "no service and no container with a port has this name".to_owned(),
         };
@@ -132,9 +131,7 @@ fn instance_verdict(evidence: &Evidence, instance: &InstanceDocument) -> Verdict
         let instance_key = format!("{key}.{}", instance.id);
         let (first, own) = (evidence.keys.get(&key), evidence.keys.get(&instance_key));
         if [first, own].contains(&Some(&port.address)) {
-            let reachability = evidence
-                .reachability
-                .get(&(instance.id.clone(), port.address.clone()));
+            let reachability = evidence.reachability.get(&(instance.id.clone(), port.address.clone()));
             if reachability.is_some_and(|reachability| *reachability != Reachability::Reachable) {
                 missing = missing.or(Some(unreachable_message(&instance.host, &port.address)));
             }
@@ -172,9 +169,7 @@ fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
     });
     endpoints
         .map(|(key, value)| {
-            let port = value
-                .rsplit_once(':')
-                .and_then(|(_, port)| port.parse::<u16>().ok());
+            let port = value.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             let problem = match port {
                 None => Some("its value is no address"),
                 Some(_) => why_unreachable(value),
@@ -183,9 +178,7 @@ fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
                 name: key.clone(),
                 found: port.is_some(),
                 addresses: port.iter().map(|_| value.clone()).collect(),
-                reason: problem
-                    .unwrap_or("no engine tells more about this key")
-                    .to_owned(),
+                reason: problem.unwrap_or("no engine tells more about this key").to_owned(),
                 ..Verdict::default()
             }
         })
@@ -200,13 +193,12 @@ fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
     let is_registered = |instance: &InstanceDocument| instance.id == container.id;
     let directory = format!("{}/{}/", evidence.prefix, container.name);
     let own_key = |key: &String| key.starts_with(&directory);
-    if evidence.instances.iter().any(is_registered)
-        || container.reason.is_none() && evidence.keys.keys().any(own_key)
-    {
+    if evidence.instances.iter().any(is_registered) || container.reason.is_none() && evidence.keys.keys().any(own_key) {
         return None;
     }
     let unknown = || {
-        "it is not registered: it is starting or moving, or its engine registers in no store or in another one".to_owned()
+        "it is not registered: it is starting or moving, or its engine registers in no store or in another one"
+            .to_owned()
     };
     Some(Verdict {
         name: container.name.clone(),
@@ -260,10 +252,7 @@ impl Verdict {
         };
         let between = if reason.is_empty() { "" } else { ", " };
         if self.found {
-            return format!(
-                "{subject}: found at {}{between}{reason}",
-                self.addresses.join(", ")
-            );
+            return format!("{subject}: found at {}{between}{reason}", self.addresses.join(", "));
         }
         if state.is_empty() || state == HEALTHY {
             return format!("{subject}: not found: {reason}");

@@ -72,13 +72,7 @@ impl Loader<'_> {
     }
 
     /// Loads the services of an extended file. Their relative paths resolve against that file's directory.
-    fn services_of(
-        &mut self,
-        file: &Path,
-        extends: &Node,
-        path: &str,
-        file_vars: &FileVariables,
-    ) -> Result<Arc<Map>> {
+    fn services_of(&mut self, file: &Path, extends: &Node, path: &str, file_vars: &FileVariables) -> Result<Arc<Map>> {
         if let Some(services) = self.extends_cache.get(file) {
             return Ok(services.clone());
         }

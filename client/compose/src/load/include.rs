@@ -54,8 +54,7 @@ impl Loader<'_> {
             item.value = Value::Map(Map::from([("path".to_owned(), path)]));
         }
         let mut fields = Fields::new(item, "include", self.warnings)?;
-        let resolve_paths =
-            |texts: Vec<String>| texts.iter().map(|text| base.path(text)).collect::<Vec<PathBuf>>();
+        let resolve_paths = |texts: Vec<String>| texts.iter().map(|text| base.path(text)).collect::<Vec<PathBuf>>();
         let files = resolve_paths(fields.strings("path")?);
         let env_files = resolve_paths(fields.strings("env_file")?);
         let directory = fields.text("project_directory")?.map(|text| base.path(&text));
@@ -98,10 +97,7 @@ impl Loader<'_> {
             };
             for (name, node) in entries {
                 if let Some(other) = section.get(&name).filter(|other| **other != node) {
-                    return Err(other.error(format!(
-                        "{kind}.{name}: {} has it, too, and is included",
-                        node.location
-                    )));
+                    return Err(other.error(format!("{kind}.{name}: {} has it, too, and is included", node.location)));
                 }
                 section.insert(name, node);
             }

@@ -49,10 +49,7 @@ impl UpPlanner<'_> {
             });
         }
         let free: Vec<u32> = free.collect();
-        names.extend(
-            free.iter()
-                .map(|number| self.project.container_name(service, *number)),
-        );
+        names.extend(free.iter().map(|number| self.project.container_name(service, *number)));
         self.names.insert(service.name.clone(), names);
         let dependencies = if self.options.no_start {
             Vec::new()
@@ -90,8 +87,7 @@ impl UpPlanner<'_> {
     fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
         // During a move, the cluster may list the two containers on different hosts or without a creation time.
         let is_newer = |owner: &&ContainerSummary| {
-            owner.labels.get(HOST) == container.labels.get(HOST)
-                && (1..owner.created).contains(&container.created)
+            owner.labels.get(HOST) == container.labels.get(HOST) && (1..owner.created).contains(&container.created)
         };
         service.shares.namespaces.iter().flatten().any(|other| {
             matches!(other, ContainerRef::Service(name) if self.existing.of_service(name).first().is_some_and(is_newer))
@@ -117,11 +113,7 @@ impl UpPlanner<'_> {
     /// The name of a container, or the one that an interrupted `up` was about to give it.
     fn final_name<'a>(&self, service: &Service, container: &'a ContainerSummary) -> &'a str {
         let wanted = self.project.container_name(service, number_of(container).max(1));
-        let is_free = self
-            .existing
-            .containers
-            .iter()
-            .all(|other| name_of(other) != wanted);
+        let is_free = self.existing.containers.iter().all(|other| name_of(other) != wanted);
         match interim_name(container) {
             Some((_, name)) if name == wanted && is_free => name,
             _ => name_of(container),
@@ -138,14 +130,8 @@ impl UpPlanner<'_> {
                 to: name.clone(),
             };
             let renamed = self.plan.add(subject.as_str(), call, Vec::new());
-            self.created
-                .entry(service.name.clone())
-                .or_default()
-                .push(renamed);
-            self.started
-                .entry(service.name.clone())
-                .or_default()
-                .push(renamed);
+            self.created.entry(service.name.clone()).or_default().push(renamed);
+            self.started.entry(service.name.clone()).or_default().push(renamed);
             if container.state == "created" {
                 self.recreated.insert(service.name.clone());
             }
@@ -197,10 +183,7 @@ impl UpPlanner<'_> {
             to: name.clone(),
         };
         let renamed = self.plan.add(format!("Container {name}"), call, vec![removed]);
-        self.created
-            .entry(service.name.clone())
-            .or_default()
-            .push(renamed);
+        self.created.entry(service.name.clone()).or_default().push(renamed);
         self.start(service, &name, renamed, dependencies);
     }
 
@@ -241,13 +224,7 @@ impl UpPlanner<'_> {
     }
 
     /// Adds steps to create a container and upload its files. Returns the last step's index.
-    fn add_create_steps(
-        &mut self,
-        service: &Service,
-        name: &str,
-        interim: &str,
-        request: CreateRequest,
-    ) -> usize {
+    fn add_create_steps(&mut self, service: &Service, name: &str, interim: &str, request: CreateRequest) -> usize {
         let subject = format!("Container {name}");
         let networks = service.networks.iter().map(|(key, _)| ("network", key.clone()));
         let volumes = service.volumes.iter().map(|key| ("volume", key.clone()));
@@ -288,9 +265,7 @@ impl UpPlanner<'_> {
         if self.options.no_start {
             return;
         }
-        let after = std::iter::once(created)
-            .chain(dependencies.iter().copied())
-            .collect();
+        let after = std::iter::once(created).chain(dependencies.iter().copied()).collect();
         let step = self
             .plan
             .add(format!("Container {name}"), Call::Start(name.to_owned()), after);
@@ -329,9 +304,7 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
         .iter()
         .filter(|mount| mount.kind == "volume" && is_anonymous(&mount.name))
     {
-        if !mounted.contains(mount.destination.trim_end_matches('/'))
-            && !inherited.contains(mount.name.as_str())
-        {
+        if !mounted.contains(mount.destination.trim_end_matches('/')) && !inherited.contains(mount.name.as_str()) {
             binds.push(format!("{}:{}", mount.name, mount.destination));
             request.config.volumes.remove(&mount.destination);
         }

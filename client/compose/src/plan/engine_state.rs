@@ -56,8 +56,7 @@ pub(crate) fn interim_name(container: &ContainerSummary) -> Option<(&str, &str)>
 
 /// Whether `up` created `new` to replace `old` and was interrupted before removing `old`.
 fn is_successor(new: &ContainerSummary, old: &ContainerSummary) -> bool {
-    (new.state == "created" || is_unknown(new))
-        && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
+    (new.state == "created" || is_unknown(new)) && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
 }
 
 pub(crate) fn is_one_off(container: &ContainerSummary) -> bool {

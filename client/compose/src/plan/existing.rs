@@ -53,18 +53,13 @@ pub struct DownOptions {
 }
 
 /// The service dependency graph, from container labels and the Compose files.
-pub(super) fn dependencies(
-    state: &ExistingResources,
-    project: Option<&Project>,
-) -> BTreeMap<String, BTreeSet<String>> {
+pub(super) fn dependencies(state: &ExistingResources, project: Option<&Project>) -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for container in &state.containers {
         let label = ExistingResources::label(container, names::DEPENDS_ON);
         let needed = label.split(',').filter_map(|part| part.split(':').next());
         let needed = needed.filter(|name| !name.is_empty()).map(ToOwned::to_owned);
-        all.entry(service_of(container).to_owned())
-            .or_default()
-            .extend(needed);
+        all.entry(service_of(container).to_owned()).or_default().extend(needed);
     }
     for service in project.into_iter().flat_map(|project| project.services.values()) {
         let needed = service.depends_on.keys().cloned();
@@ -110,8 +105,7 @@ impl Plan {
             let starts = matches!(action, ContainerAction::Start | ContainerAction::Restart);
             named
                 && !(starts && state.is_abandoned(container))
-                && (!is_one_off(container)
-                    || matches!(action, ContainerAction::Kill | ContainerAction::Remove { .. }))
+                && (!is_one_off(container) || matches!(action, ContainerAction::Kill | ContainerAction::Remove { .. }))
         };
         let containers: Vec<&ContainerSummary> = state.containers.iter().filter(is_selected).collect();
         let mut plan = Self::default();
@@ -151,10 +145,7 @@ impl Plan {
             let before = done.iter().filter(|(other, _)| is_before(other));
             let before: Vec<usize> = before.flat_map(|(_, steps)| steps.iter().copied()).collect();
             let mut steps = Vec::new();
-            for container in containers
-                .iter()
-                .filter(|container| service_of(container) == service)
-            {
+            for container in containers.iter().filter(|container| service_of(container) == service) {
                 let (first, end) = self.add_container_steps(container, before.clone(), action);
                 steps.extend(first);
                 last.extend(end);
@@ -182,20 +173,13 @@ impl Plan {
             ContainerAction::Kill if may_run => self.add(subject, Call::Kill(id), Vec::new()),
             ContainerAction::Restart => self.add(subject, Call::Restart(id), before),
             ContainerAction::Remove { volumes, stop } if stop || !may_run => {
-                let stopped =
-                    running.then(|| self.add(subject.as_str(), Call::Stop(id.clone()), before.clone()));
+                let stopped = running.then(|| self.add(subject.as_str(), Call::Stop(id.clone()), before.clone()));
                 let after = stopped.map_or(before, |step| vec![step]);
-                let call = Call::Remove {
-                    container: id,
-                    volumes,
-                };
+                let call = Call::Remove { container: id, volumes };
                 let removed = self.add(subject, call, after);
                 return (Some(stopped.unwrap_or(removed)), Some(removed));
             }
-            ContainerAction::Start
-            | ContainerAction::Stop
-            | ContainerAction::Kill
-            | ContainerAction::Remove { .. } => {
+            ContainerAction::Start | ContainerAction::Stop | ContainerAction::Kill | ContainerAction::Remove { .. } => {
                 return (None, None);
             }
         };
@@ -204,12 +188,7 @@ impl Plan {
 
     /// Plans `compose down`: removes containers, then networks, and optionally volumes and images.
     #[must_use]
-    pub fn down(
-        state: &ExistingResources,
-        name: &str,
-        project: Option<&Project>,
-        options: &DownOptions,
-    ) -> Self {
+    pub fn down(state: &ExistingResources, name: &str, project: Option<&Project>, options: &DownOptions) -> Self {
         let dependencies = dependencies(state, project);
         let is_known = |service: &str| {
             project.is_none_or(|project| {
@@ -252,9 +231,7 @@ impl Plan {
         removed: &[usize],
     ) {
         let networks = state.networks.iter();
-        for network in
-            networks.filter(|network| network.labels.get(names::PROJECT).is_some_and(|of| of == name))
-        {
+        for network in networks.filter(|network| network.labels.get(names::PROJECT).is_some_and(|of| of == name)) {
             let call = Call::RemoveNetwork(network.id.clone());
             self.add(format!("Network {}", network.name), call, removed.to_vec());
         }
@@ -285,26 +262,17 @@ impl Plan {
         let used = containers.iter().map(|container| container.image.clone());
         let images: BTreeSet<String> = match options.images {
             None => return,
-            Some(ImageRemoval::All) => used
-                .chain(services().map(|service| service.image.clone()))
-                .collect(),
+            Some(ImageRemoval::All) => used.chain(services().map(|service| service.image.clone())).collect(),
             Some(ImageRemoval::Local) => {
                 let local = |service: &&crate::service::Service| {
                     let default_name = project.map(|project| project.default_image_name(service));
                     service.build.is_some() && default_name.as_ref() == Some(&service.image)
                 };
-                services()
-                    .filter(local)
-                    .map(|service| service.image.clone())
-                    .collect()
+                services().filter(local).map(|service| service.image.clone()).collect()
             }
         };
         for image in images {
-            let step = self.add(
-                format!("Image {image}"),
-                Call::RemoveImage(image),
-                removed.to_vec(),
-            );
+            let step = self.add(format!("Image {image}"), Call::RemoveImage(image), removed.to_vec());
             // The image may still be used by other containers.
             if let Some(step) = self.steps.get_mut(step) {
                 step.optional = true;

@@ -60,10 +60,7 @@ impl Project {
     pub fn one_off(&self, state: &ExistingResources, options: OneOff) -> Result<(String, CreateRequest)> {
         self.check_names(std::slice::from_ref(&options.service))?;
         let Some(service) = self.services.get(&options.service) else {
-            return Err(ComposeError::Usage(format!(
-                "no such service: {}",
-                options.service
-            )));
+            return Err(ComposeError::Usage(format!("no such service: {}", options.service)));
         };
         let image = state.images.get(&service.image).map(String::as_str);
         let mut request = self.request(service, 1, image, &|other| {
@@ -72,11 +69,7 @@ impl Project {
                 .into_iter()
                 .map(|container| name_of(container).to_owned())
                 .collect();
-            if names.is_empty() {
-                self.names_of(other)
-            } else {
-                names
-            }
+            if names.is_empty() { self.names_of(other) } else { names }
         });
         let name = options.name.clone();
         let separator = self.separator;

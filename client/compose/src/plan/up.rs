@@ -191,13 +191,8 @@ impl UpPlanner<'_> {
             let name = &volume.create.name;
             if let Some(known) = self.existing.volumes.iter().find(|known| known.name == *name) {
                 let options = known.options.clone().unwrap_or_default();
-                if !volume.external
-                    && !volume.create.driver_opts.is_empty()
-                    && options != volume.create.driver_opts
-                {
-                    let note = format!(
-                        "the volume {name} has other options than the files say, and is used as it is"
-                    );
+                if !volume.external && !volume.create.driver_opts.is_empty() && options != volume.create.driver_opts {
+                    let note = format!("the volume {name} has other options than the files say, and is used as it is");
                     self.plan.warnings.push(note);
                 }
                 continue;
@@ -216,9 +211,8 @@ impl UpPlanner<'_> {
 
     /// Removes or warns about orphans: containers of services not in the Compose files.
     fn orphans(&mut self) {
-        let is_known = |name: &str| {
-            self.project.services.contains_key(name) || self.project.disabled_services.contains(name)
-        };
+        let is_known =
+            |name: &str| self.project.services.contains_key(name) || self.project.disabled_services.contains(name);
         let all = self.existing.containers.iter();
         let orphans: Vec<&ContainerSummary> = all
             .filter(|container| !is_one_off(container) && !is_known(service_of(container)))
@@ -244,10 +238,7 @@ impl UpPlanner<'_> {
         let subject = format!("Container {}", name_of(container));
         let mut after = after;
         if is_running(container) {
-            after = vec![
-                self.plan
-                    .add(subject.as_str(), Call::Stop(container.id.clone()), after),
-            ];
+            after = vec![self.plan.add(subject.as_str(), Call::Stop(container.id.clone()), after)];
         }
         let call = Call::Remove {
             container: container.id.clone(),
@@ -259,8 +250,7 @@ impl UpPlanner<'_> {
     /// Whether a service's containers must be recreated even if unchanged.
     pub(super) fn is_forced(&self, service: &Service) -> bool {
         let named = &self.options.services;
-        let is_selected =
-            self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
+        let is_selected = self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
         self.options.recreate == Recreate::Always && is_selected
     }
 
@@ -313,8 +303,7 @@ impl UpPlanner<'_> {
     pub(super) fn has_changed(&self, service: &Service, container: &ContainerSummary, hash: &str) -> bool {
         let label = |name| ExistingResources::label(container, name);
         let image = self.existing.images.get(&service.image);
-        let image_changed =
-            image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE));
+        let image_changed = image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE));
         label(names::HASH) != hash || image_changed
     }
 }

@@ -85,10 +85,9 @@ impl Build {
         }
         let platforms = fields.strings("platforms")?;
         if platforms.len() > 1 {
-            return Err(fields.location.error(format!(
-                "{}: not supported: several platforms at once",
-                fields.path
-            )));
+            return Err(fields
+                .location
+                .error(format!("{}: not supported: several platforms at once", fields.path)));
         }
         let lookup = |name: &str| context.file_vars.get(context.environment, name);
         let arguments = fields.pairs("args")?.into_iter();
@@ -120,10 +119,7 @@ impl Build {
             .filter_map(|text| text.strip_prefix(SERVICE_CONTEXT_PREFIX));
         for name in of_services {
             if !context.services.contains(name) {
-                let message = format!(
-                    "{}.additional_contexts: there is no service {name:?}",
-                    fields.path
-                );
+                let message = format!("{}.additional_contexts: there is no service {name:?}", fields.path);
                 return Err(fields.location.error(message));
             }
         }

@@ -111,12 +111,7 @@ impl SharedResources {
             let location = fields.location.clone();
             let text = fields.text(key)?.unwrap_or_default();
             *namespace = match text.split_once(':') {
-                Some(("service", name)) => Some(service(
-                    name,
-                    &format!("{}.{key}", fields.path),
-                    &location,
-                    context,
-                )?),
+                Some(("service", name)) => Some(service(name, &format!("{}.{key}", fields.path), &location, context)?),
                 // Legacy files also use `container:` for service names.
                 Some(("container", name)) if context.services.contains(name) => {
                     Some(ContainerRef::Service(name.to_owned()))

@@ -106,9 +106,7 @@ fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String
             return Ok(format!("{name}={value}"));
         }
         let profile_error = |why: String| location.error(format!("{path}: {value}: {why}"));
-        let profile = context
-            .environment
-            .read(&context.directory.join(Path::new(value)));
+        let profile = context.environment.read(&context.directory.join(Path::new(value)));
         let profile = profile.map_err(|error| profile_error(error.to_string()))?;
         let profile: serde_json::Value =
             serde_json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;

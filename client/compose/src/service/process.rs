@@ -50,10 +50,7 @@ fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     };
     let found = match &node.value {
         Value::Text { text, .. } => shell_split(text),
-        Value::List(list) => list
-            .iter()
-            .map(|item| item.as_text().map(ToOwned::to_owned))
-            .collect(),
+        Value::List(list) => list.iter().map(|item| item.as_text().map(ToOwned::to_owned)).collect(),
         Value::Null | Value::Map(_) => None,
     };
     match found {
@@ -83,10 +80,8 @@ fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<Str
     for item in files {
         env_file(fields, item, context, &lookup, &mut found)?;
     }
-    let mut all: BTreeMap<String, Option<String>> = found
-        .into_iter()
-        .map(|(name, value)| (name, Some(value)))
-        .collect();
+    let mut all: BTreeMap<String, Option<String>> =
+        found.into_iter().map(|(name, value)| (name, Some(value))).collect();
     all.extend(own);
     let line = |(name, value): (String, Option<String>)| match value {
         Some(value) => format!("{name}={value}"),
@@ -141,11 +136,7 @@ fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<Str
 }
 
 /// Rejects `com.docker.compose.*` labels, which are used to identify projects.
-fn reject_reserved_labels(
-    labels: &BTreeMap<String, String>,
-    location: &SourceLocation,
-    path: &str,
-) -> Result<()> {
+fn reject_reserved_labels(labels: &BTreeMap<String, String>, location: &SourceLocation, path: &str) -> Result<()> {
     match labels.keys().find(|name| name.starts_with("com.docker.compose.")) {
         Some(name) => Err(location.error(format!("{path}.labels: {name}: these labels are compose's own"))),
         None => Ok(()),

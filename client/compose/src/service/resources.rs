@@ -80,9 +80,8 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
             Some("none" | "no") => "no",
             Some(other) => {
                 let path = &policy.path;
-                let message = format!(
-                    "{path}.condition: {other:?}: it must be none, on-failure, unless-stopped or any"
-                );
+                let message =
+                    format!("{path}.condition: {other:?}: it must be none, on-failure, unless-stopped or any");
                 return Err(policy.location.error(message));
             }
         };
@@ -108,14 +107,8 @@ fn restart(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
     }
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let name = if name == "false" { "no" } else { name };
-    let count = count
-        .parse::<i64>()
-        .ok()
-        .filter(|count| *count >= 0)
-        .ok_or(wrong)?;
-    if !["no", "always", "unless-stopped", "on-failure"].contains(&name)
-        || (count > 0 && name != "on-failure")
-    {
+    let count = count.parse::<i64>().ok().filter(|count| *count >= 0).ok_or(wrong)?;
+    if !["no", "always", "unless-stopped", "on-failure"].contains(&name) || (count > 0 && name != "on-failure") {
         return Err(wrong);
     }
     Ok(RestartPolicy {
@@ -136,8 +129,7 @@ fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
     let limit = |(name, node): (String, crate::tree::Node)| {
         if let Some(text) = node.as_text() {
             let limit = text.parse::<i64>();
-            let limit =
-                limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: expected a number")))?;
+            let limit = limit.map_err(|_| node.error(format!("{path}.{name}: {text:?}: expected a number")))?;
             return Ok(Ulimit {
                 name,
                 soft: limit,

@@ -25,10 +25,7 @@ impl YamlParser {
         }
         let mut parser = Parser::new();
         parser.set_input(Cursor::new(input));
-        Self {
-            parser,
-            added_newline,
-        }
+        Self { parser, added_newline }
     }
 
     /// Returns the next event, or `StreamEnd` at the end of the input.
@@ -37,9 +34,7 @@ impl YamlParser {
     /// Fails on invalid YAML.
     pub fn next_event(&mut self) -> Result<Event, Error> {
         let mut event = self.parser.parse()?;
-        let has_added_newline = self
-            .added_newline
-            .is_some_and(|offset| event.end_mark.index > offset);
+        let has_added_newline = self.added_newline.is_some_and(|offset| event.end_mark.index > offset);
         if let EventData::Scalar { value, style, .. } = &mut event.data {
             tag_workaround::restore(value);
             let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);

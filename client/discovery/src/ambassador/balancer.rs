@@ -79,10 +79,7 @@ struct Instance {
 pub struct ConnectionGuard(Arc<Instance>);
 
 impl Target {
-    fn addresses<'a>(
-        &self,
-        endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
-    ) -> BTreeSet<BackendAddress> {
+    fn addresses<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> BTreeSet<BackendAddress> {
         let endpoints = endpoints.filter(|endpoint| endpoint.protocol == self.protocol);
         let port = match self.port {
             PortRule::Exactly(port) => Some(port),

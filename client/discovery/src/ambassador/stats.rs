@@ -149,11 +149,7 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
             ..
         } = &route.stats;
         for (to, counter) in [("service", bytes_to_service), ("client", bytes_to_clients)] {
-            page.sample(
-                bytes,
-                &[&route.labels()[..], &[("to", to)]].concat(),
-                read(counter),
-            );
+            page.sample(bytes, &[&route.labels()[..], &[("to", to)]].concat(), read(counter));
         }
     }
     let open = "berth_ambassador_open_connections";
@@ -169,13 +165,7 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
         for route in routes.clone() {
             let times = times(&route.stats);
             let micros = read(&times.micros);
-            page.times(
-                name,
-                &route.labels(),
-                FIRST_BUCKET_MICROS,
-                micros,
-                &times.counts(),
-            );
+            page.times(name, &route.labels(), FIRST_BUCKET_MICROS, micros, &times.counts());
         }
     }
     page.into_text()

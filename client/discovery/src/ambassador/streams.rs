@@ -76,11 +76,7 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
     }
 }
 
-async fn wait_for_first_event(
-    client: &TcpStream,
-    service: &TcpStream,
-    lease: &ConnectionGuard,
-) -> FirstEvent {
+async fn wait_for_first_event(client: &TcpStream, service: &TcpStream, lease: &ConnectionGuard) -> FirstEvent {
     let (mut byte, mut from_client) = ([0], [0]);
     tokio::select! {
         // Poll the instance first, to detect a close or error before sending it client data.

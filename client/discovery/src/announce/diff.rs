@@ -57,10 +57,7 @@ impl DesiredKeys {
     fn ours<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
         let ours: Vec<(&String, &WrittenKey)> = match &self.scope {
             None => known.ours.iter().collect(),
-            Some(scope) => scope
-                .iter()
-                .filter_map(|key| known.ours.get_key_value(key))
-                .collect(),
+            Some(scope) => scope.iter().filter_map(|key| known.ours.get_key_value(key)).collect(),
         };
         ours.into_iter().map(|(key, ours)| (key.as_str(), ours)).collect()
     }
@@ -81,8 +78,7 @@ impl DesiredKeys {
 pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownKeys) -> Vec<&'a str> {
     let keys = desired.keys();
     let ours = desired.ours(known).into_iter().map(|(key, _)| key);
-    ours.filter(|key| is_primary_key(key) && !keys.contains(key))
-        .collect()
+    ours.filter(|key| is_primary_key(key) && !keys.contains(key)).collect()
 }
 
 /// Computes the write batches. Deregistrations come first, so that clients stop being sent to those containers.
@@ -148,17 +144,9 @@ impl<'a> WritePlanner<'a> {
             if first.is_some_and(|first| first.secondary_key == instance.secondary_key) {
                 continue;
             }
-            let was_primary =
-                known.value(key) == Some(instance.value.as_str()) && !has_secondary_key(instance);
-            let batch = primary_batch
-                .filter(|_| was_primary)
-                .unwrap_or(&instance.container);
-            self.put(
-                batch,
-                &instance.secondary_key,
-                &instance.value,
-                &instance.container,
-            );
+            let was_primary = known.value(key) == Some(instance.value.as_str()) && !has_secondary_key(instance);
+            let batch = primary_batch.filter(|_| was_primary).unwrap_or(&instance.container);
+            self.put(batch, &instance.secondary_key, &instance.value, &instance.container);
         }
     }
 

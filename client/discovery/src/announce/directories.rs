@@ -45,10 +45,7 @@ impl Announcer {
     fn deepest_emptied(&self) -> Option<Vec<String>> {
         let depth = |directory: &String| directory.matches('/').count();
         let deepest = self.emptied.iter().map(depth).max()?;
-        let level = self
-            .emptied
-            .iter()
-            .filter(|directory| depth(directory) == deepest);
+        let level = self.emptied.iter().filter(|directory| depth(directory) == deepest);
         Some(level.cloned().collect())
     }
 

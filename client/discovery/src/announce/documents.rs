@@ -106,14 +106,10 @@ pub struct Change {
 }
 
 /// Builds one instance document per container and service.
-pub(super) fn instance_documents(
-    registered: &[Registration],
-    host_settings: HostSettings<'_>,
-) -> Vec<OwnKey> {
+pub(super) fn instance_documents(registered: &[Registration], host_settings: HostSettings<'_>) -> Vec<OwnKey> {
     let documents = registered.iter().flat_map(|container| {
         let services = services_of(container).into_iter();
-        services
-            .filter_map(move |(service, endpoints)| document(container, service, &endpoints, host_settings))
+        services.filter_map(move |(service, endpoints)| document(container, service, &endpoints, host_settings))
     });
     documents.collect()
 }
@@ -164,9 +160,7 @@ fn document(
         reason = notes.collect::<Vec<_>>().join("; ");
     }
     let ports = endpoints.iter().take(MAX_PORTS);
-    let ports: Vec<PortDocument> = ports
-        .map(|endpoint| port(container, endpoint, host_settings))
-        .collect();
+    let ports: Vec<PortDocument> = ports.map(|endpoint| port(container, endpoint, host_settings)).collect();
     let attributes = texts.attributes.into_iter();
     let mut document = InstanceDocument {
         service: service.to_owned(),
@@ -198,11 +192,7 @@ fn document(
     })
 }
 
-fn port(
-    container: &Registration,
-    endpoint: &RegisteredPort,
-    host_settings: HostSettings<'_>,
-) -> PortDocument {
+fn port(container: &Registration, endpoint: &RegisteredPort, host_settings: HostSettings<'_>) -> PortDocument {
     let address = known_address(container, endpoint, host_settings).unwrap_or_default();
     let direct = endpoint
         .address
@@ -230,11 +220,7 @@ fn known_address(
 }
 
 /// An instance's state and the reason for it.
-fn state(
-    container: &Registration,
-    endpoints: &[&RegisteredPort],
-    host_settings: HostSettings<'_>,
-) -> (String, String) {
+fn state(container: &Registration, endpoints: &[&RegisteredPort], host_settings: HostSettings<'_>) -> (String, String) {
     let settings = |endpoint: &&&RegisteredPort| ServiceSettings::new(container, endpoint.port);
     let mut offered = endpoints
         .iter()
@@ -246,9 +232,7 @@ fn state(
     if !container.is_found() {
         return (container.state.as_str().to_owned(), container.reason.clone());
     }
-    let refused_name = offered
-        .clone()
-        .find_map(|endpoint| settings(&endpoint).name().err());
+    let refused_name = offered.clone().find_map(|endpoint| settings(&endpoint).name().err());
     let mut problem = None;
     for endpoint in offered {
         match address(endpoint, host_settings.advertised) {
@@ -270,16 +254,11 @@ pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<St
     let mut changes: BTreeMap<String, Vec<Change>> = BTreeMap::new();
     let directory = format!("{prefix}/{INSTANCES}/");
     for write in writes {
-        let Some((service, _)) = write
-            .key
-            .strip_prefix(&directory)
-            .and_then(|key| key.split_once('/'))
-        else {
+        let Some((service, _)) = write.key.strip_prefix(&directory).and_then(|key| key.split_once('/')) else {
             continue;
         };
-        let document = |text: &Option<String>| -> Option<InstanceDocument> {
-            serde_json::from_str(text.as_deref()?).ok()
-        };
+        let document =
+            |text: &Option<String>| -> Option<InstanceDocument> { serde_json::from_str(text.as_deref()?).ok() };
         let (before, after) = (document(&write.from), document(&write.to));
         let moment = |document: &InstanceDocument| (document.state.clone(), document.since.clone());
         if before.as_ref().map(moment) == after.as_ref().map(moment) {
@@ -302,9 +281,7 @@ pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<St
         }) else {
             continue;
         };
-        let list = changes
-            .entry(format!("{prefix}/{CHANGES}/{service}"))
-            .or_default();
+        let list = changes.entry(format!("{prefix}/{CHANGES}/{service}")).or_default();
         list.push(Change {
             time: now.to_owned(),
             name: instance.name,

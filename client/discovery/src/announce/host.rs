@@ -6,9 +6,7 @@ use super::service_settings::key_segment_error;
 
 /// This host's name, or `localhost` if it is not a valid key segment.
 pub fn hostname() -> String {
-    let name = nix::unistd::gethostname()
-        .ok()
-        .and_then(|name| name.into_string().ok());
+    let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     name.filter(|name| key_segment_error(name).is_none())
         .unwrap_or_else(|| "localhost".to_owned())
 }
@@ -47,10 +45,7 @@ mod tests {
             url(&["127.0.0.1:2376", "0.0.0.0:2377"], Some("a.example")),
             some("https://a.example:2377")
         );
-        assert_eq!(
-            url(&["[::]:2376"], Some("fd00::2")),
-            some("https://[fd00::2]:2376")
-        );
+        assert_eq!(url(&["[::]:2376"], Some("fd00::2")), some("https://[fd00::2]:2376"));
         let own = url(&["0.0.0.0:2376"], None).unwrap();
         assert_eq!(own, format!("https://{}:2376", hostname()));
     }

@@ -57,9 +57,7 @@ pub(super) fn primary_key_of(key: &str) -> Option<&str> {
 
 /// Whether a key is a service's primary key, which is handed over between instances.
 pub(super) fn is_primary_key(key: &str) -> bool {
-    let parsed = key
-        .rsplit_once('/')
-        .and_then(|(_, name)| parse_endpoint_key(name));
+    let parsed = key.rsplit_once('/').and_then(|(_, name)| parse_endpoint_key(name));
     parsed.is_some_and(|(_, _, id)| id.is_none())
 }
 
@@ -71,11 +69,7 @@ pub(super) fn has_multiple_writers(key: &str) -> bool {
 
 /// One instance per reachable port of each discoverable container, plus another if its service name differs
 /// from the container name.
-pub(super) fn desired_instances(
-    running: &[Registration],
-    prefix: &str,
-    advertised: Option<&str>,
-) -> Vec<Instance> {
+pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
     let mut instances = Vec::new();
     for container in running.iter().filter(|container| container.is_found()) {
         let Some(id) = container.container_id.get(..SHORT_ID) else {
@@ -149,8 +143,8 @@ pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Re
         (_, _, Some(own)) => own.clone(),
         (Some(host), _, None) => at_host(host, endpoint.port),
         (None, _, None) => {
-            let host = default_route_address()
-                .ok_or("this host has no address that others reach: set --advertise-host")?;
+            let host =
+                default_route_address().ok_or("this host has no address that others reach: set --advertise-host")?;
             SocketAddr::new(host, endpoint.port).to_string()
         }
     };
@@ -196,11 +190,7 @@ mod tests {
             (port(own, Some("0.0.0.0:8000")), None, "172.29.0.2:80"),
             (port(own, Some("0.0.0.0:8000")), Some("10.0.0.1"), "10.0.0.1:8000"),
             (port(own, Some("[::]:8000")), Some("fd00::1"), "[fd00::1]:8000"),
-            (
-                port(own, Some("127.0.0.1:8000")),
-                Some("10.0.0.1"),
-                "172.29.0.2:80",
-            ),
+            (port(own, Some("127.0.0.1:8000")), Some("10.0.0.1"), "172.29.0.2:80"),
             (port(own, None), Some("10.0.0.1"), "172.29.0.2:80"),
             (port(None, None), Some("a.example"), "a.example:80"),
         ] {
@@ -215,10 +205,7 @@ mod tests {
             (port(Some("[::]:80"), None), None),
             (port(Some(":80"), None), None),
         ] {
-            assert!(
-                address(&endpoint, advertised).is_err(),
-                "{endpoint:?} {advertised:?}"
-            );
+            assert!(address(&endpoint, advertised).is_err(), "{endpoint:?} {advertised:?}");
         }
     }
 

@@ -90,8 +90,7 @@ impl DesiredKeyCache {
     fn add(&mut self, container: &Registration, keys: ContainerKeys) -> Arc<ContainerKeys> {
         let (id, keys): (Arc<str>, _) = (container.container_id.as_str().into(), Arc::new(keys));
         for key in keys.keys() {
-            self.by_key
-                .insert((hash(key), Arc::clone(&id)), Arc::clone(&keys));
+            self.by_key.insert((hash(key), Arc::clone(&id)), Arc::clone(&keys));
         }
         self.volatile += usize::from(is_volatile(container));
         self.mark_changed(&keys);
@@ -154,10 +153,7 @@ pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<us
 
 /// A port without its own address uses the host's, which changes with the host's routes.
 fn is_volatile(container: &Registration) -> bool {
-    container
-        .endpoints
-        .iter()
-        .any(|endpoint| endpoint.address.is_none())
+    container.endpoints.iter().any(|endpoint| endpoint.address.is_none())
 }
 
 #[cfg(test)]

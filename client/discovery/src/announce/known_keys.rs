@@ -174,11 +174,7 @@ impl KnownKeys {
     }
 
     /// Updates the cache from a recursive directory listing. Returns this engine's keys that no longer exist.
-    pub(super) fn apply_listing(
-        &mut self,
-        directory: &str,
-        found: &BTreeMap<String, StoredKey>,
-    ) -> Vec<String> {
+    pub(super) fn apply_listing(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) -> Vec<String> {
         self.detect_promotions(directory, found);
         let mut missing = Vec::new();
         let tracked_directories: BTreeSet<String> = self
@@ -205,8 +201,7 @@ impl KnownKeys {
                 }
             }
         });
-        self.others
-            .retain(|key, _| listed_below(directory, key).is_none());
+        self.others.retain(|key, _| listed_below(directory, key).is_none());
         for (key, found) in found {
             if !self.ours.contains_key(key) && tracked_directories.contains(directory_of(key)) {
                 self.others.insert(key.clone(), found.clone());
@@ -230,8 +225,7 @@ impl KnownKeys {
 
     /// Records that one of our secondary keys has become the primary key.
     fn promote(&mut self, secondary_key: &str) {
-        let Some(primary) = primary_key_of(secondary_key).filter(|primary| !self.ours.contains_key(*primary))
-        else {
+        let Some(primary) = primary_key_of(secondary_key).filter(|primary| !self.ours.contains_key(*primary)) else {
             return;
         };
         if let Some(mut ours) = self.ours.remove(secondary_key) {
@@ -262,8 +256,8 @@ impl KnownKeys {
             return true;
         }
         let directory = directory_of(key);
-        let is_tracked = subtree(&self.ours, directory).next().is_some()
-            || subtree(&self.others, directory).next().is_some();
+        let is_tracked =
+            subtree(&self.ours, directory).next().is_some() || subtree(&self.others, directory).next().is_some();
         if is_tracked && self.others.get(key).is_none_or(|known| known.index < index) {
             self.others.insert(key.to_owned(), found);
         }
@@ -272,9 +266,8 @@ impl KnownKeys {
 
     fn apply_delete_event(&mut self, key: &str, index: u64) -> bool {
         let primary = primary_key_of(key).and_then(|primary| self.others.get(primary));
-        let is_promoted = |ours: &WrittenKey| {
-            index > ours.index && primary.is_some_and(|primary| primary.value == ours.value)
-        };
+        let is_promoted =
+            |ours: &WrittenKey| index > ours.index && primary.is_some_and(|primary| primary.value == ours.value);
         if self.ours.get(key).is_some_and(is_promoted) {
             self.promote(key);
             return true;
@@ -300,7 +293,6 @@ impl KnownKeys {
             .chain(desired.iter().copied())
             .map(|key| directory_of(key).to_owned())
             .collect();
-        self.others
-            .retain(|key, _| directories.contains(directory_of(key)));
+        self.others.retain(|key, _| directories.contains(directory_of(key)));
     }
 }

@@ -90,11 +90,7 @@ pub(super) fn own_keys(
 }
 
 /// The v3 keys of running containers, which CoreDNS and Traefik 2 and 3 read.
-pub(super) fn v3_keys(
-    running: &[Registration],
-    layouts: &[RegistryLayout],
-    advertised: Option<&str>,
-) -> Vec<OwnKey> {
+pub(super) fn v3_keys(running: &[Registration], layouts: &[RegistryLayout], advertised: Option<&str>) -> Vec<OwnKey> {
     let mut keys = Vec::new();
     for port in reachable_ports(running, advertised) {
         if layouts.contains(&RegistryLayout::Skydns) {
@@ -119,11 +115,7 @@ fn reachable_ports<'a>(
 }
 
 impl<'a> ReachablePort<'a> {
-    fn new(
-        container: &'a Registration,
-        endpoint: &'a RegisteredPort,
-        advertised: Option<&str>,
-    ) -> Option<Self> {
+    fn new(container: &'a Registration, endpoint: &'a RegisteredPort, advertised: Option<&str>) -> Option<Self> {
         let settings = ServiceSettings::new(container, endpoint.port);
         if settings.is_ignored() {
             return None;
@@ -273,12 +265,7 @@ mod tests {
 
     #[test]
     fn skydns_layout_uses_valid_dns_labels() {
-        for (name, label) in [
-            ("Api", "api"),
-            ("a.b c", "a-b-c"),
-            ("../x", "one"),
-            ("größe", "gr--e"),
-        ] {
+        for (name, label) in [("Api", "api"), ("a.b c", "a-b-c"), ("../x", "one"), ("größe", "gr--e")] {
             let container = container(&[(53, "udp")], &[("SERVICE_NAME", name)]);
             let key = format!("/skydns/local/skydns/{label}/0123456789ab-53-udp");
             let value = r#"{"host":"10.0.0.2","port":53}"#;
@@ -286,9 +273,7 @@ mod tests {
         }
         let mut container = container(&[(80, "tcp")], &[]);
         container.endpoints[0].address = Some("[fd00::1]:80".to_owned());
-        let [(_, value)] = keys(container, RegistryLayout::Skydns)
-            .try_into()
-            .expect("one key");
+        let [(_, value)] = keys(container, RegistryLayout::Skydns).try_into().expect("one key");
         assert_eq!(value, r#"{"host":"fd00::1","port":80}"#);
     }
 
@@ -336,11 +321,7 @@ mod tests {
                 &[("SERVICE_NAME", "api"), ("SERVICE_53_NAME", "dns")],
                 &["api-80/host1:0123456789ab:80", "dns/host1:0123456789ab:53:udp"],
             ),
-            (
-                &both[..1],
-                &[("SERVICE_NAME", "a/b")],
-                &["Web/host1:0123456789ab:80"],
-            ),
+            (&both[..1], &[("SERVICE_NAME", "a/b")], &["Web/host1:0123456789ab:80"]),
         ] {
             let found = keys(container(ports, variables), RegistryLayout::Registrator);
             let found: Vec<_> = found.into_iter().map(|(key, _)| key).collect();

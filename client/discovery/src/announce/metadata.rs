@@ -31,11 +31,7 @@ impl<'a> InstanceMetadata<'a> {
         let lengths = lengths.chain(attributes.iter().map(|(key, value)| key.len() + value.len()));
         let mut kept = within_limits(&lengths.collect::<Vec<_>>()).into_iter();
         let mut metadata = Self::default();
-        let mut leave_out = |name: String| {
-            metadata
-                .omitted
-                .push(format!("{name} is too long and is left out"))
-        };
+        let mut leave_out = |name: String| metadata.omitted.push(format!("{name} is too long and is left out"));
         for tag in tags {
             if kept.next().unwrap_or_default() {
                 metadata.tags.push(tag);

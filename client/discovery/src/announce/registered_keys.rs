@@ -262,16 +262,12 @@ impl RegisteredKeys {
 
     fn write(&mut self, path: &Path, known: &KnownKeys) -> io::Result<()> {
         let keys = known.ours.iter();
-        let details = keys
-            .clone()
-            .map(|(key, ours)| (key.as_str(), KeyDetails::of(ours)));
+        let details = keys.clone().map(|(key, ours)| (key.as_str(), KeyDetails::of(ours)));
         let saves = self.saves + 1;
         let document = StateFileRef {
             version: VERSION,
             saves,
-            keys: keys
-                .map(|(key, ours)| (key.as_str(), ours.value.as_str()))
-                .collect(),
+            keys: keys.map(|(key, ours)| (key.as_str(), ours.value.as_str())).collect(),
             lease: &self.lease,
             details: details.collect(),
         };

@@ -112,10 +112,8 @@ impl Announcer {
         let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
         let value = node.value.filter(|_| !is_gone && !node.dir);
         // Creating a directory does not affect any key.
-        let needs_reconcile = (is_gone || value.is_some())
-            && self
-                .known
-                .apply_event(&node.key, node.modified_index, value.as_deref());
+        let needs_reconcile =
+            (is_gone || value.is_some()) && self.known.apply_event(&node.key, node.modified_index, value.as_deref());
         if needs_reconcile {
             self.key_cache.mark_all_dirty();
         }

@@ -75,9 +75,7 @@ impl<'a> ServiceSettings<'a> {
     /// gets a `-PORT` suffix.
     pub(super) fn registrator_name(&self) -> String {
         let usable = |name: &&str| key_segment_error(name).is_none();
-        let [per_port, for_all_ports] = self
-            .port_and_container_setting("NAME")
-            .map(|name| name.filter(usable));
+        let [per_port, for_all_ports] = self.port_and_container_setting("NAME").map(|name| name.filter(usable));
         if let Some(name) = per_port {
             return name.to_owned();
         }
@@ -94,9 +92,7 @@ impl<'a> ServiceSettings<'a> {
     /// The container's Traefik routing rule, if it has one.
     pub(super) fn traefik_rule(&self) -> Option<&'a str> {
         let [per_port, for_all_ports] = self.port_and_container_setting("TRAEFIK_RULE");
-        per_port
-            .or(for_all_ports)
-            .or_else(|| self.label(TRAEFIK_RULE_LABEL))
+        per_port.or(for_all_ports).or_else(|| self.label(TRAEFIK_RULE_LABEL))
     }
 
     /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The Compose project name is
@@ -129,12 +125,7 @@ impl<'a> ServiceSettings<'a> {
     pub(super) fn attributes(&self) -> BTreeMap<String, &'a str> {
         let (mut for_all_ports, mut per_port) = (BTreeMap::new(), BTreeMap::new());
         // Environment variables come last, so they override labels.
-        for (name, value) in self
-            .container
-            .labels
-            .iter()
-            .chain(&self.container.service_variables)
-        {
+        for (name, value) in self.container.labels.iter().chain(&self.container.service_variables) {
             let Some(setting) = name.strip_prefix("SERVICE_").map(str::to_lowercase) else {
                 continue;
             };
@@ -232,9 +223,7 @@ mod tests {
     fn container(variables: &[&str], labels: &[&str]) -> Registration {
         let map = |pairs: &[&str]| -> BTreeMap<String, String> {
             let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
-            pairs
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect()
+            pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
         };
         Registration {
             container_id: "0".repeat(64),
@@ -256,11 +245,7 @@ mod tests {
             "SERVICE_80_NAME=port-label",
         ];
         for (variables, labels, expected) in [
-            (
-                &["SERVICE_80_NAME=port", "SERVICE_NAME=all"][..],
-                &labels[..],
-                "port",
-            ),
+            (&["SERVICE_80_NAME=port", "SERVICE_NAME=all"][..], &labels[..], "port"),
             (&["SERVICE_NAME=all"], &labels, "port-label"),
             (&["SERVICE_NAME=all"], &labels[..3], "all"),
             (&["SERVICE_81_NAME=other"], &labels[..3], "all-label"),
@@ -272,19 +257,14 @@ mod tests {
         assert_eq!(name_of(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
         let one_off = ["com.docker.compose.service=web", "com.docker.compose.oneoff=True"];
         assert_eq!(name_of(&[], &one_off), Ok(None));
-        let inherited = [
-            "com.docker.compose.service=web",
-            "com.docker.compose.version=2.26.1",
-        ];
+        let inherited = ["com.docker.compose.service=web", "com.docker.compose.version=2.26.1"];
         assert_eq!(name_of(&[], &inherited), Ok(None));
     }
 
     #[test]
     fn names_that_are_invalid_key_segments_are_rejected() {
         let long = "x".repeat(256);
-        for name in [
-            "", ".", "..", "a/b", "/", "../x", "_x", "a\nb", "a\0", "\u{85}", &long,
-        ] {
+        for name in ["", ".", "..", "a/b", "/", "../x", "_x", "a\nb", "a\0", "\u{85}", &long] {
             assert!(key_segment_error(name).is_some(), "{name:?}");
             assert!(name_of(&[&format!("SERVICE_NAME={name}")], &["berth.service=other"]).is_err());
         }

@@ -51,11 +51,7 @@ impl FakeStore {
                 tokio::spawn(serve(stream, Arc::clone(&shared)));
             }
         });
-        Self {
-            address,
-            state,
-            server,
-        }
+        Self { address, state, server }
     }
 
     fn value(&self, key: &str) -> Option<String> {
@@ -226,16 +222,10 @@ impl AnnouncerHarness {
         Self::with_layout_and_ttl(address, registered_keys, layout, 1)
     }
 
-    fn with_layout_and_ttl(
-        address: SocketAddr,
-        registered_keys: &Path,
-        layout: RegistryLayout,
-        ttl: u64,
-    ) -> Self {
+    fn with_layout_and_ttl(address: SocketAddr, registered_keys: &Path, layout: RegistryLayout, ttl: u64) -> Self {
         let store = EtcdClient::from_list(&address.to_string()).expect("an address");
         let registered_keys = RegisteredKeys::open(registered_keys).expect("the registered keys file");
-        let announcer =
-            Announcer::new(store, "services/", ttl, None, registered_keys).with_layouts(vec![layout]);
+        let announcer = Announcer::new(store, "services/", ttl, None, registered_keys).with_layouts(vec![layout]);
         let (running, published) = watch::channel(Arc::default());
         let (stop, stopped) = oneshot::channel();
         let announcer = tokio::spawn(announcer.run(published, stopped));
@@ -285,10 +275,7 @@ async fn keys_follow_the_containers_and_are_refreshed() {
     wait_until("key", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
     wait_until("refresh", || store.count("refresh=true") > 1).await;
     harness.set_containers(&[container("web", "10.0.0.3")]);
-    wait_until("new address", || {
-        store.value(WEB).as_deref() == Some("10.0.0.3:80")
-    })
-    .await;
+    wait_until("new address", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
     harness.set_containers(&[]);
     wait_until("removal", || store.value(WEB).is_none()).await;
     harness.set_containers(&[container("web", "10.0.0.4")]);
@@ -344,10 +331,7 @@ async fn two_hosts_can_register_the_same_name() {
         store.state.lock().expect("the state lock").requests
     );
     one.set_containers(&[container("web", "10.0.0.3")]);
-    wait_until("second key", || {
-        store.value(&format!("{WEB}.100030000000")).is_some()
-    })
-    .await;
+    wait_until("second key", || store.value(&format!("{WEB}.100030000000")).is_some()).await;
     two.stop().await;
     wait_until("move back", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
     one.stop().await;
@@ -394,9 +378,7 @@ async fn retries_until_store_is_available() {
 fn unknown_keys_file_version_is_rejected() {
     let keys_path = KeysPath::new("version");
     std::fs::write(&keys_path.0, r#"{"version":99,"keys":{}}"#).expect("a file");
-    let error = RegisteredKeys::open(&keys_path.0)
-        .expect_err("an error")
-        .to_string();
+    let error = RegisteredKeys::open(&keys_path.0).expect_err("an error").to_string();
     assert!(
         error.contains("version 99") && error.contains("a newer berth"),
         "{error}"
@@ -420,10 +402,7 @@ fn one_key_for_each_port() {
         .iter()
         .map(|found| (found.key.as_str(), found.value.as_str()))
         .collect();
-    assert_eq!(
-        keys,
-        [(WEB, "10.0.0.2:80"), ("/services/web/53-udp", "10.0.0.2:53")]
-    );
+    assert_eq!(keys, [(WEB, "10.0.0.2:80"), ("/services/web/53-udp", "10.0.0.2:53")]);
 }
 
 #[test]

@@ -5,9 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
 use berth_wire::clock;
-use berth_wire::transaction::{
-    Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite,
-};
+use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite};
 
 use super::diff::Batch;
 use super::documents::{Change, changes, with_changes};
@@ -41,10 +39,7 @@ pub(super) type ChangeLogCache = BTreeMap<String, CachedChangeLog>;
 
 /// Whether the write's precondition failed.
 pub(super) fn is_conflict(error: &SdkError) -> bool {
-    matches!(
-        error.store_code(),
-        Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
-    )
+    matches!(error.store_code(), Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS))
 }
 
 /// Packs batches into groups that fit in one transaction, splitting oversized batches.
@@ -61,10 +56,7 @@ fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
                 *sum += size(write);
                 Some(*sum)
             });
-            let fitting = sizes
-                .take(max_writes)
-                .take_while(|sum| *sum <= MAX_TXN_BYTES)
-                .count();
+            let fitting = sizes.take(max_writes).take_while(|sum| *sum <= MAX_TXN_BYTES).count();
             let tail = rest.split_off(fitting.clamp(1, rest.len()));
             let chunk = std::mem::replace(&mut rest, tail);
             let length = chunk.iter().map(size).sum::<usize>();
@@ -232,25 +224,15 @@ impl Announcer {
             ..Condition::default()
         };
         let transaction = Transaction {
-            conditions: [held]
-                .into_iter()
-                .chain(self.fencing_conditions(&writes))
-                .collect(),
+            conditions: [held].into_iter().chain(self.fencing_conditions(&writes)).collect(),
             writes: writes
                 .iter()
                 .map(|write| self.to_wire_write(write, &lease))
-                .chain(
-                    change_logs
-                        .iter()
-                        .map(|(key, list)| self.change_log_write(key, list)),
-                )
+                .chain(change_logs.iter().map(|(key, list)| self.change_log_write(key, list)))
                 .collect(),
         };
         // Record the keys before sending: after a crash an extra record is harmless, but an unrecorded key would leak.
-        let undo: Vec<Undo> = writes
-            .iter()
-            .map(|write| self.known.mark_unconfirmed(write))
-            .collect();
+        let undo: Vec<Undo> = writes.iter().map(|write| self.known.mark_unconfirmed(write)).collect();
         let keys = writes.iter().map(|write| write.key.as_str());
         self.registered.append_to_journal(&self.known, keys);
         match self.store.transaction(&transaction).await {
@@ -290,10 +272,7 @@ impl Announcer {
         };
         let puts = writes.iter().filter(|write| write.to.is_some());
         let containers: BTreeSet<&str> = puts.filter_map(|write| write.container.as_deref()).collect();
-        containers
-            .into_iter()
-            .filter_map(|id| fencing.condition(id))
-            .collect()
+        containers.into_iter().filter_map(|id| fencing.condition(id)).collect()
     }
 
     fn to_wire_write(&self, write: &Write, lease: &str) -> WireWrite {

@@ -107,9 +107,7 @@ impl V3Reconciler {
             {
                 sleep(backoff).await;
                 backoff *= 2;
-                if received_at.elapsed() + backoff > self.period
-                    || !matches!(updates.has_changed(), Ok(false))
-                {
+                if received_at.elapsed() + backoff > self.period || !matches!(updates.has_changed(), Ok(false)) {
                     break;
                 }
             }

@@ -60,11 +60,7 @@ pub(super) enum QueryOutcome {
 }
 
 /// Answers a query from the service cache, or with SERVFAIL if the cache is not loaded yet.
-pub(super) fn answer_query(
-    services: Option<&Services>,
-    question: &[u8],
-    context: &QueryContext<'_>,
-) -> QueryOutcome {
+pub(super) fn answer_query(services: Option<&Services>, question: &[u8], context: &QueryContext<'_>) -> QueryOutcome {
     let Ok(question) = Message::from_vec(question) else {
         return format_error_response(question).map_or(QueryOutcome::Ignore, QueryOutcome::Answer);
     };
@@ -94,9 +90,7 @@ pub(super) fn answer_query(
 
 /// Returns FORMERR for a malformed message whose header marks it as a query.
 fn format_error_response(question: &[u8]) -> Option<Vec<u8>> {
-    let header = question
-        .get(..HEADER_LEN)
-        .filter(|header| header[2] & QR_FLAG == 0)?;
+    let header = question.get(..HEADER_LEN).filter(|header| header[2] & QR_FLAG == 0)?;
     let id = u16::from_be_bytes([header[0], header[1]]);
     Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)
         .to_vec()
@@ -124,8 +118,7 @@ fn fill_response(
         } => {
             if let Some((remark, edns)) = remark.zip(message.edns.as_mut()) {
                 let text = [&OTHER_ERROR.to_be_bytes(), remark.as_bytes()].concat();
-                edns.options_mut()
-                    .insert(EdnsOption::Unknown(EXTENDED_ERROR, text));
+                edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, text));
             }
             // Reverse lookup names are outside this zone, so they get no SOA record.
             if answers.is_empty() && context.zone.strip(&query.name).is_some() {

@@ -64,8 +64,7 @@ impl ResponseCache {
             };
         };
         let rotation = responses.next.fetch_add(1, Ordering::Relaxed) % responses.by_rotation.len();
-        let answer =
-            responses.by_rotation[rotation].get_or_init(|| build(Some(rotation)).unwrap_or_default());
+        let answer = responses.by_rotation[rotation].get_or_init(|| build(Some(rotation)).unwrap_or_default());
         out.extend_from_slice(answer);
         if let Some(own) = out.get_mut(..ID_LEN) {
             own.copy_from_slice(id);
@@ -76,9 +75,7 @@ impl ResponseCache {
     /// Creates a cache entry for the query if its response is small enough.
     fn insert(&self, version: u64, key: &[u8], response: &[u8]) {
         let count = response.get(ANCOUNT_RANGE).map_or(0, |count| {
-            count
-                .iter()
-                .fold(0, |count, byte| (count << 8) | usize::from(*byte))
+            count.iter().fold(0, |count, byte| (count << 8) | usize::from(*byte))
         });
         // A truncated response has different records each time, and its ANCOUNT is not the total.
         let is_truncated = response.get(2).is_some_and(|flags| flags & TC_FLAG != 0);

@@ -29,9 +29,7 @@ pub(super) struct Forwarder {
 impl Forwarder {
     /// Creates a forwarder for a server that listens on these addresses.
     pub(super) fn new(listen_addresses: &[SocketAddr]) -> Self {
-        let listen_addresses = listen_addresses
-            .iter()
-            .filter(|address| address.port() == DNS_PORT);
+        let listen_addresses = listen_addresses.iter().filter(|address| address.port() == DNS_PORT);
         Self {
             servers: HostServers::bypass_stub(),
             listen_addresses: listen_addresses.map(SocketAddr::ip).collect(),
@@ -69,9 +67,8 @@ impl Forwarder {
     /// The host's configured name servers that point back to this process.
     fn own_servers(&self) -> Vec<IpAddr> {
         let is_wildcard = self.listen_addresses.iter().any(IpAddr::is_unspecified);
-        let is_own = |server: &IpAddr| {
-            self.listen_addresses.contains(server) || (is_wildcard && is_local_address(*server))
-        };
+        let is_own =
+            |server: &IpAddr| self.listen_addresses.contains(server) || (is_wildcard && is_local_address(*server));
         self.servers.list().iter().copied().filter(is_own).collect()
     }
 }

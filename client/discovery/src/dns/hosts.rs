@@ -54,10 +54,7 @@ impl HostnameCache {
 
     /// Extends the previous result after a failed lookup.
     fn keep_previous(&self, name: Name) {
-        let old = self
-            .entries()
-            .get(&name)
-            .map(|(_, addresses)| Arc::clone(addresses));
+        let old = self.entries().get(&name).map(|(_, addresses)| Arc::clone(addresses));
         self.put(name, &old.unwrap_or_default());
     }
 

@@ -80,22 +80,11 @@ fn find_in_service(
     let instances = || services.instances(name);
     match prefix {
         [] => records(service.endpoints(), instances(), query, context),
-        [protocol]
-            if service
-                .endpoints()
-                .any(|endpoint| is_protocol(endpoint, protocol)) =>
-        {
-            with_answers(Vec::new())
-        }
+        [protocol] if service.endpoints().any(|endpoint| is_protocol(endpoint, protocol)) => with_answers(Vec::new()),
         [label] => match label_to_address(label) {
             Some(address) => {
                 let instance_endpoints = instances().flat_map(|instance| &instance.endpoints);
-                resolve_srv_target(
-                    query,
-                    service.endpoints().chain(instance_endpoints),
-                    address,
-                    context,
-                )
+                resolve_srv_target(query, service.endpoints().chain(instance_endpoints), address, context)
             }
             None => {
                 let chosen = select_instances(instances, label);
@@ -175,9 +164,7 @@ fn unknown_hosts<'a>(
         Host::Name(name) if addresses_of(name, context).is_none() => Some(name.clone()),
         Host::Name(_) | Host::Address(_) => None,
     });
-    let names: BTreeSet<Name> = names
-        .filter(|_| has_addresses.contains(&query.query_type))
-        .collect();
+    let names: BTreeSet<Name> = names.filter(|_| has_addresses.contains(&query.query_type)).collect();
     names.into_iter().collect()
 }
 
@@ -230,8 +217,7 @@ fn reachable_endpoints<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     context: &QueryContext<'_>,
 ) -> Vec<ReachableEndpoint<'a>> {
-    let endpoints =
-        endpoints.filter(|endpoint| !context.is_local || endpoint.is_reachable(context.local_containers));
+    let endpoints = endpoints.filter(|endpoint| !context.is_local || endpoint.is_reachable(context.local_containers));
     let translate = |endpoint: &'a Endpoint| {
         let (host, port) = match (&endpoint.host, context.reach) {
             (Host::Address(address), Some(reach)) => {
@@ -336,12 +322,7 @@ fn addresses(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &Query
 /// A CNAME to the first hostname that resolves. If none does, uses the first hostname, which the client may
 /// be able to resolve.
 fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> Vec<Record> {
-    let kinds = [
-        RecordType::A,
-        RecordType::AAAA,
-        RecordType::CNAME,
-        RecordType::ANY,
-    ];
+    let kinds = [RecordType::A, RecordType::AAAA, RecordType::CNAME, RecordType::ANY];
     if !kinds.contains(&query.query_type) {
         return Vec::new();
     }

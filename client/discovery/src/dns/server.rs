@@ -131,12 +131,7 @@ impl Server {
 
     /// Builds a UDP response from the cache alone. Returns `None` if a lookup or forwarding is needed, or the
     /// message is not a query.
-    pub(super) fn local_response(
-        &self,
-        query: &[u8],
-        is_local: bool,
-        rotation: Option<usize>,
-    ) -> Option<Vec<u8>> {
+    pub(super) fn local_response(&self, query: &[u8], is_local: bool, rotation: Option<usize>) -> Option<Vec<u8>> {
         match self.reply(query, (false, is_local), rotation, None) {
             QueryOutcome::Answer(answer) => Some(answer),
             QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => None,
@@ -202,11 +197,7 @@ impl Server {
 
     /// Stops syncing the service cache before the store shuts down.
     pub(super) fn stop(&self) {
-        let mut task = self
-            .cache_sync
-            .task
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut task = self.cache_sync.task.lock().unwrap_or_else(PoisonError::into_inner);
         task.abort_all();
     }
 

@@ -23,10 +23,7 @@ const MAX_STRINGS: usize = 32;
 const MAX_INSTANCES: usize = 64;
 
 /// One TXT record per instance, with its name, ID, tags and attributes.
-pub(super) fn instance_records<'a>(
-    query: &Query,
-    mut instances: impl Iterator<Item = &'a Instance>,
-) -> Vec<Record> {
+pub(super) fn instance_records<'a>(query: &Query, mut instances: impl Iterator<Item = &'a Instance>) -> Vec<Record> {
     let record = |instance: &Instance| {
         let own = [("name", &instance.name), ("id", &instance.id)];
         let tags = instance.tags.iter().map(|tag| ("tag", tag));
@@ -58,9 +55,7 @@ pub(super) fn status(query: &Query, services: Option<&Services>) -> Vec<Record> 
         None => vec!["state=unread".to_owned()],
         Some(None) => vec!["state=current".to_owned()],
         Some(Some(since)) => {
-            let seconds = since
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |since| since.as_secs());
+            let seconds = since.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
             let nanos = i64::try_from(seconds).unwrap_or_default() * clock::NANOS_PER_SECOND;
             vec!["state=old".to_owned(), format!("since={}", clock::render(nanos))]
         }

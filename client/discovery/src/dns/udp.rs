@@ -9,8 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use berth_dns::{
-    DropCounter, PacketInfo, QueryDropReason, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer,
-    send_from, socket_address,
+    DropCounter, PacketInfo, QueryDropReason, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer, send_from,
+    socket_address,
 };
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, sendmmsg};
@@ -127,13 +127,7 @@ impl UdpServerState {
         let slices = queries.iter_mut().map(|query| [IoSliceMut::new(query)]);
         let mut slices: Vec<[IoSliceMut<'_>; 1]> = slices.collect();
         let socket = self.socket.as_raw_fd();
-        let received = recvmmsg(
-            socket,
-            &mut headers,
-            slices.iter_mut(),
-            MsgFlags::MSG_WAITFORONE,
-            None,
-        )?;
+        let received = recvmmsg(socket, &mut headers, slices.iter_mut(), MsgFlags::MSG_WAITFORONE, None)?;
         Ok(received
             .filter_map(|message| {
                 QueryDropReason::BufferFull.count(self.drops.since(&message));
@@ -153,10 +147,7 @@ impl UdpServerState {
         headers: &mut Headers,
         responses: &mut [Vec<u8>],
     ) {
-        let (mut clients, mut local_ips) = (
-            Vec::with_capacity(received.len()),
-            Vec::with_capacity(received.len()),
-        );
+        let (mut clients, mut local_ips) = (Vec::with_capacity(received.len()), Vec::with_capacity(received.len()));
         for (query, (length, from, local_ip)) in queries.iter().zip(received) {
             let query = &query[..*length];
             let Some(response) = responses.get_mut(clients.len()) else {

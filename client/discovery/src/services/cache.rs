@@ -171,10 +171,7 @@ impl SharedServices {
     pub(super) fn apply_instance_event(&self, response: &KeyAnswer) {
         let directory = self.instances_directory();
         let node = &response.event.node;
-        let document = parse_documents(
-            &directory,
-            Some(node).filter(|_| !is_deletion(response)).into_iter(),
-        );
+        let document = parse_documents(&directory, Some(node).filter(|_| !is_deletion(response)).into_iter());
         let mut services = self.begin_change();
         let mut names = services.instances.remove(&directory, &node.key);
         for document in document {
@@ -247,9 +244,7 @@ impl Services {
 
     /// All services with their names.
     pub fn all(&self) -> impl Iterator<Item = (&[u8], &Service)> {
-        self.by_name
-            .iter()
-            .map(|(name, service)| (name.as_slice(), service))
+        self.by_name.iter().map(|(name, service)| (name.as_slice(), service))
     }
 
     /// The time since which the cache may be stale; `None` if it is current.
@@ -301,11 +296,7 @@ impl Services {
         let name = String::from_utf8_lossy(name);
         let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&Claim>> = BTreeMap::new();
         let mut direct = BTreeMap::new();
-        for endpoint in self
-            .instances
-            .named(&name)
-            .flat_map(|instance| &instance.endpoints)
-        {
+        for endpoint in self.instances.named(&name).flat_map(|instance| &instance.endpoints) {
             let claims = claims_by_address
                 .entry((&endpoint.host, endpoint.host_port))
                 .or_default();
@@ -348,10 +339,7 @@ impl Endpoint {
     /// Returns why the endpoint is unreachable, and whether this is the first report.
     pub fn unreachable_reason(&self) -> Option<(String, bool)> {
         match &self.host {
-            Host::Address(address) => Some(
-                self.claim
-                    .unreachable_reason(SocketAddr::new(*address, self.host_port)),
-            ),
+            Host::Address(address) => Some(self.claim.unreachable_reason(SocketAddr::new(*address, self.host_port))),
             Host::Name(_) => None,
         }
     }
@@ -454,16 +442,9 @@ mod tests {
         change(&services, "set", file("Web/80-tcp", "10.0.0.2:80"));
         change(&services, "create", file("web/80-tcp.0123", "10.0.0.3:80"));
         change(&services, "set", file("db/1-tcp", "[fd00::1]:2"));
-        assert_eq!(
-            dump(&services),
-            "db:1=fd00::1:2 web:80=10.0.0.2:80 web:80=10.0.0.3:80"
-        );
+        assert_eq!(dump(&services), "db:1=fd00::1:2 web:80=10.0.0.2:80 web:80=10.0.0.3:80");
         change(&services, "compareAndSwap", file("db/1-tcp", "secret"));
-        change(
-            &services,
-            "update",
-            json!({"key": "/a/services/web", "dir": true}),
-        );
+        change(&services, "update", json!({"key": "/a/services/web", "dir": true}));
         change(&services, "expire", json!({"key": "/a/services/Web/80-tcp"}));
         assert_eq!(dump(&services), "web:80=10.0.0.3:80");
         services.replace(Some(&node(json!({"key": "/a/services", "dir": true, "nodes": [
@@ -472,11 +453,7 @@ mod tests {
         ]}))));
         assert_eq!(dump(&services), "api:80=10.0.0.4:80");
         change(&services, "set", file("apis/80-tcp", "10.0.0.6:80"));
-        change(
-            &services,
-            "delete",
-            json!({"key": "/a/services/api", "dir": true}),
-        );
+        change(&services, "delete", json!({"key": "/a/services/api", "dir": true}));
         assert_eq!(dump(&services), "apis:80=10.0.0.6:80");
         change(&services, "delete", json!({"key": "/a", "dir": true}));
         assert_eq!(dump(&services), "");

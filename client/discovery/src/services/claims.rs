@@ -99,17 +99,13 @@ impl Claim {
     /// Whether the address reaches its registered owner from this host.
     pub(super) fn reaches_owner(&self, address: IpAddr, local_containers: Option<&LocalContainers>) -> bool {
         self.reachability == Reachability::Reachable
-            && local_containers
-                .is_none_or(|local_containers| local_containers.is_consistent_with(address, &self.owner))
+            && local_containers.is_none_or(|local_containers| local_containers.is_consistent_with(address, &self.owner))
     }
 
     /// Returns why the address is unreachable, and whether this is the first report.
     pub(super) fn unreachable_reason(&self, address: SocketAddr) -> (String, bool) {
         let is_first_report = !self.is_reported.swap(true, Ordering::Relaxed);
-        (
-            unreachable_message(&self.host, &address.to_string()),
-            is_first_report,
-        )
+        (unreachable_message(&self.host, &address.to_string()), is_first_report)
     }
 }
 
@@ -122,9 +118,8 @@ impl LocalContainers {
     /// Whether the address is unused locally or belongs to its registered owner.
     fn is_consistent_with(&self, address: IpAddr, owner: &AddressOwner) -> bool {
         let container_id = (self.container_at)(address);
-        container_id.is_none_or(|container_id| {
-            is_registered_owner(&container_id, &self.registrations.borrow(), address, owner)
-        })
+        container_id
+            .is_none_or(|container_id| is_registered_owner(&container_id, &self.registrations.borrow(), address, owner))
     }
 }
 
@@ -152,10 +147,7 @@ fn is_registered_owner(
 }
 
 fn has_address(container: &Registration, address: IpAddr) -> bool {
-    let addresses = container
-        .endpoints
-        .iter()
-        .filter_map(|port| port.address.as_ref());
+    let addresses = container.endpoints.iter().filter_map(|port| port.address.as_ref());
     let mut addresses = addresses.filter_map(|text| text.parse::<SocketAddr>().ok());
     addresses.any(|found| found.ip() == address)
 }
@@ -185,28 +177,15 @@ mod tests {
             }],
             ..Registration::default()
         })];
-        let containers =
-            |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
+        let containers = |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
         for (container_id, owner, wanted) in [
             ("aaaaaaaaaaaa1111", containers(&["aaaaaaaaaaaa"]), true),
             ("aaaaaaaaaaaa1111", containers(&["bbbbbbbbbbbb"]), false),
-            (
-                "aaaaaaaaaaaa1111",
-                containers(&["bbbbbbbbbbbb", "aaaaaaaaaaaa"]),
-                true,
-            ),
+            ("aaaaaaaaaaaa1111", containers(&["bbbbbbbbbbbb", "aaaaaaaaaaaa"]), true),
             // The registered container shares another container's network namespace.
             ("cccccccccccc1111", containers(&["aaaaaaaaaaaa"]), true),
-            (
-                "aaaaaaaaaaaa1111",
-                AddressOwner::AnyOfService("web".to_owned()),
-                true,
-            ),
-            (
-                "aaaaaaaaaaaa1111",
-                AddressOwner::AnyOfService("db".to_owned()),
-                false,
-            ),
+            ("aaaaaaaaaaaa1111", AddressOwner::AnyOfService("web".to_owned()), true),
+            ("aaaaaaaaaaaa1111", AddressOwner::AnyOfService("db".to_owned()), false),
             ("aaaaaaaaaaaa1111", AddressOwner::Trusted, true),
         ] {
             let address = IpAddr::from([10, 0, 0, 2]);
@@ -220,20 +199,15 @@ mod tests {
 
     #[test]
     fn instance_documents_determine_key_owner() {
-        let claim = |id: &str, reachability| {
-            Claim::new(AddressOwner::Containers(vec![id.to_owned()]), reachability, id)
-        };
-        let (local, remote) = (
-            claim("a", Reachability::Reachable),
-            claim("b", Reachability::Shadowed),
-        );
+        let claim =
+            |id: &str, reachability| Claim::new(AddressOwner::Containers(vec![id.to_owned()]), reachability, id);
+        let (local, remote) = (claim("a", Reachability::Reachable), claim("b", Reachability::Shadowed));
         let both = [&local, &remote];
         let of = |claims: &[&Claim], id, service| {
             let claim = Claim::merge(claims, id, service);
             (claim.owner, claim.reachability)
         };
-        let containers =
-            |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
+        let containers = |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
         assert_eq!(
             of(&both, Some("b"), Some("web")),
             (containers(&["b"]), Reachability::Shadowed)
@@ -248,15 +222,9 @@ mod tests {
         );
         assert_eq!(
             of(&[], None, Some("web")),
-            (
-                AddressOwner::AnyOfService("web".to_owned()),
-                Reachability::Reachable
-            )
+            (AddressOwner::AnyOfService("web".to_owned()), Reachability::Reachable)
         );
-        assert_eq!(
-            of(&[], None, None),
-            (AddressOwner::Trusted, Reachability::Reachable)
-        );
+        assert_eq!(of(&[], None, None), (AddressOwner::Trusted, Reachability::Reachable));
         let process = Claim::default();
         assert_eq!(
             of(&[&process], Some("c"), Some("web")),

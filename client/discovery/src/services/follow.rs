@@ -167,11 +167,7 @@ pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError>
 }
 
 /// Loads the directory into the cache and returns the store index of the listing.
-async fn list(
-    part: WatchedDirectory,
-    store: &EtcdClient,
-    services: &SharedServices,
-) -> Result<u64, Failures> {
+async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServices) -> Result<u64, Failures> {
     let call = KeysCall::get(&part.directory(services), true, true, false);
     match store.send(&call).await {
         Ok(response) => {
@@ -193,8 +189,8 @@ async fn watch(
     services: &SharedServices,
     index: u64,
 ) -> Result<(), Failures> {
-    let mut events = ResumableWatch::new(store, &part.directory(services), true, Some(index + 1))
-        .streaming(RELIST_INTERVAL);
+    let mut events =
+        ResumableWatch::new(store, &part.directory(services), true, Some(index + 1)).streaming(RELIST_INTERVAL);
     while let Ok(event) = timeout(IDLE_RELIST_INTERVAL, events.next()).await {
         match event? {
             EventOrGap::Event(response) => part.apply_event(services, &response),

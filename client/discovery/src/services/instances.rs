@@ -45,10 +45,7 @@ pub(super) type Documents = Vec<(String, String, Instance)>;
 impl Instances {
     /// The instances of a service, given its lowercase name.
     pub(super) fn of_service<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Instance> + use<'a> {
-        self.by_service
-            .get(service)
-            .into_iter()
-            .flat_map(BTreeMap::values)
+        self.by_service.get(service).into_iter().flat_map(BTreeMap::values)
     }
 
     /// The instances whose own name or service name is `name`.
@@ -145,8 +142,7 @@ impl Instance {
                 continue;
             };
             if let Some(reachability) = routes.get(&(self.network.clone(), address)) {
-                changed |=
-                    std::mem::replace(&mut endpoint.claim.reachability, *reachability) != *reachability;
+                changed |= std::mem::replace(&mut endpoint.claim.reachability, *reachability) != *reachability;
             }
         }
         changed
@@ -218,10 +214,6 @@ fn port_endpoint(document: &InstanceDocument, port: &PortDocument) -> Option<End
     };
     endpoint.claim = Claim::new(owner, Reachability::Reachable, &document.host);
     endpoint.on_bridge = port.bridge;
-    endpoint.direct = port
-        .direct
-        .parse()
-        .ok()
-        .filter(|_| document.network == own_network());
+    endpoint.direct = port.direct.parse().ok().filter(|_| document.network == own_network());
     Some(endpoint)
 }

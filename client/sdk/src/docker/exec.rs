@@ -51,8 +51,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn inspect_exec(&self, id: &str) -> Result<ExecInspect, SdkError> {
-        self.get(&format!("/exec/{}/json", escape(id)), &Query::new())
-            .await
+        self.get(&format!("/exec/{}/json", escape(id)), &Query::new()).await
     }
 
     /// Resizes a container's TTY.
@@ -60,8 +59,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the container is not running or has no TTY.
     pub async fn resize(&self, container: &str, size: Size) -> Result<(), SdkError> {
-        self.container_action(container, "/resize", &size_query(size))
-            .await
+        self.container_action(container, "/resize", &size_query(size)).await
     }
 
     /// Resizes an exec instance's TTY.

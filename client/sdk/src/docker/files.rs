@@ -78,13 +78,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// Connection or API errors; [`SdkError::Input`] if the archive cannot be read.
-    pub async fn put_archive<R>(
-        &self,
-        container: &str,
-        path: &str,
-        own: bool,
-        archive: R,
-    ) -> Result<(), SdkError>
+    pub async fn put_archive<R>(&self, container: &str, path: &str, own: bool, archive: R) -> Result<(), SdkError>
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
@@ -103,9 +97,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn export(&self, container: &str) -> Result<ArchiveStream, SdkError> {
         let path = format!("{API}/containers/{}/export", escape(container));
-        self.stream(Call::new(Method::GET, path))
-            .await
-            .map(ArchiveStream::new)
+        self.stream(Call::new(Method::GET, path)).await.map(ArchiveStream::new)
     }
 
     /// Lists a container's filesystem changes relative to its image.

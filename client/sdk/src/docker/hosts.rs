@@ -18,8 +18,7 @@ impl EngineClient {
     pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
         let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
         let call = Call::new(Method::POST, format!("{API}/swarm/init"));
-        self.request_json(call.body("application/json", body.to_string()))
-            .await
+        self.request_json(call.body("application/json", body.to_string())).await
     }
 
     /// The token that other hosts use to join.
@@ -28,10 +27,7 @@ impl EngineClient {
     /// Connection or API errors; 503 if the host is not in a cluster.
     pub async fn join_token(&self) -> Result<String, SdkError> {
         let swarm: Value = self.get("/swarm", &Query::new()).await?;
-        Ok(swarm["JoinTokens"]["Worker"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned())
+        Ok(swarm["JoinTokens"]["Worker"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Revokes the current join token.
@@ -71,8 +67,7 @@ impl EngineClient {
     }
 
     async fn post_json(&self, path: &str, document: &impl Serialize) -> Result<(), SdkError> {
-        let call =
-            Call::new(Method::POST, format!("{API}{path}")).body("application/json", to_json(document)?);
+        let call = Call::new(Method::POST, format!("{API}{path}")).body("application/json", to_json(document)?);
         let reply = self.transport.send(call).await?;
         check_status(&self.transport, &reply)
     }
@@ -108,8 +103,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the host is unknown.
     pub async fn change_host(&self, host: &str, change: &SettingsChange) -> Result<(), SdkError> {
-        self.post_json(&format!("/berth/hosts/{}", escape(host)), change)
-            .await
+        self.post_json(&format!("/berth/hosts/{}", escape(host)), change).await
     }
 
     /// Sets the scheduling strategy that chooses among eligible hosts.

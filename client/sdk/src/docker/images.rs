@@ -1,8 +1,7 @@
 //! Image endpoints.
 
 use berth_wire::docker::{
-    ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageSummary, LoginResponse, ProgressMessage,
-    SearchResult,
+    ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageSummary, LoginResponse, ProgressMessage, SearchResult,
 };
 use http::{HeaderName, HeaderValue, Method};
 use tokio::io::AsyncRead;
@@ -169,12 +168,9 @@ impl EngineClient {
         for image in images {
             query.pair("names", image);
         }
-        self.stream(Call::new(
-            Method::GET,
-            query.append_to(&format!("{API}/images/get")),
-        ))
-        .await
-        .map(ArchiveStream::new)
+        self.stream(Call::new(Method::GET, query.append_to(&format!("{API}/images/get"))))
+            .await
+            .map(ArchiveStream::new)
     }
 
     /// Loads images from an archive. The returned lines name the loaded images.

@@ -91,8 +91,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the volume does not exist.
     pub async fn inspect_volume(&self, name: &str) -> Result<VolumeResource, SdkError> {
-        self.get(&format!("/volumes/{}", escape(name)), &Query::new())
-            .await
+        self.get(&format!("/volumes/{}", escape(name)), &Query::new()).await
     }
 
     /// Creates a volume, or returns the existing one with that name.
@@ -131,8 +130,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the network does not exist.
     pub async fn inspect_network(&self, name: &str) -> Result<Value, SdkError> {
-        self.get(&format!("/networks/{}", escape(name)), &Query::new())
-            .await
+        self.get(&format!("/networks/{}", escape(name)), &Query::new()).await
     }
 
     /// Creates a network and returns its ID.
@@ -183,12 +181,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
-    pub async fn connect(
-        &self,
-        network: &str,
-        container: &str,
-        options: &ConnectOptions,
-    ) -> Result<(), SdkError> {
+    pub async fn connect(&self, network: &str, container: &str, options: &ConnectOptions) -> Result<(), SdkError> {
         let mut addresses = Map::new();
         for (name, address) in [("IPv4Address", &options.ip), ("IPv6Address", &options.ip6)] {
             if let Some(address) = address {
@@ -229,10 +222,7 @@ impl EngineClient {
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
-    pub async fn prune_containers(
-        &self,
-        wanted: &[(String, String)],
-    ) -> Result<PruneContainersResponse, SdkError> {
+    pub async fn prune_containers(&self, wanted: &[(String, String)]) -> Result<PruneContainersResponse, SdkError> {
         self.prune("containers", wanted).await
     }
 

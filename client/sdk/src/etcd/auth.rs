@@ -55,9 +55,7 @@ impl EtcdClient {
     /// been applied.
     pub async fn set_auth(&self, enabled: bool) -> Result<(), MembersError> {
         let method = if enabled { Method::PUT } else { Method::DELETE };
-        self.auth_request(&method, "/v2/auth/enable", None)
-            .await
-            .map(drop)
+        self.auth_request(&method, "/v2/auth/enable", None).await.map(drop)
     }
 
     /// Whether authentication is enabled.
@@ -84,9 +82,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`]; also fails if one of the user's roles does not exist.
     pub async fn user(&self, name: &str) -> Result<User, MembersError> {
-        let reply = self
-            .auth_request(&Method::GET, &path("users", name), None)
-            .await?;
+        let reply = self.auth_request(&Method::GET, &path("users", name), None).await?;
         self.decode::<FullUser>(&reply).map(User::from)
     }
 
@@ -96,9 +92,7 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn put_user(&self, change: &UserChange) -> Result<(), MembersError> {
         let path = path("users", &change.user);
-        self.auth_request(&Method::PUT, &path, to_json(change))
-            .await
-            .map(drop)
+        self.auth_request(&Method::PUT, &path, to_json(change)).await.map(drop)
     }
 
     /// Removes a user.
@@ -126,9 +120,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn role(&self, name: &str) -> Result<Role, MembersError> {
-        let reply = self
-            .auth_request(&Method::GET, &path("roles", name), None)
-            .await?;
+        let reply = self.auth_request(&Method::GET, &path("roles", name), None).await?;
         self.decode(&reply)
     }
 

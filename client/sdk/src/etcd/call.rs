@@ -288,9 +288,6 @@ mod tests {
             "/v2/keys/a?quorum=true&recursive=true&sorted=false"
         );
         let call = KeysCall::put("/a").form("value", "x y&z").form("ttl", 5);
-        assert_eq!(
-            encoded(call.form.as_ref().expect("a form")),
-            "ttl=5&value=x+y%26z"
-        );
+        assert_eq!(encoded(call.form.as_ref().expect("a form")), "ttl=5&value=x+y%26z");
     }
 }

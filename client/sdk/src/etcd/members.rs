@@ -151,9 +151,7 @@ impl EtcdClient {
             }
             Some(endpoint) => {
                 let member = Transport::new(endpoint.clone()).with_tls(self.tls.clone());
-                member
-                    .send(Call::new(Method::GET, path).within(self.limit))
-                    .await?
+                member.send(Call::new(Method::GET, path).within(self.limit)).await?
             }
         };
         let id = reply.headers.get("x-etcd-cluster-id");
@@ -175,12 +173,7 @@ impl EtcdClient {
         self.send_json(method, path, text.as_deref()).await
     }
 
-    async fn send_json(
-        &self,
-        method: &Method,
-        path: &str,
-        text: Option<&str>,
-    ) -> Result<Answer, MembersError> {
+    async fn send_json(&self, method: &Method, path: &str, text: Option<&str>) -> Result<Answer, MembersError> {
         let outgoing = OutgoingRequest {
             method,
             path,
@@ -193,10 +186,9 @@ impl EtcdClient {
         if super::no_leader(reply.status) {
             return Err(self.unexpected_members_response(&reply));
         }
-        let error: MembersErrorBody =
-            serde_json::from_slice(&reply.body).unwrap_or_else(|_| MembersErrorBody {
-                message: reply.text().trim().to_owned(),
-            });
+        let error: MembersErrorBody = serde_json::from_slice(&reply.body).unwrap_or_else(|_| MembersErrorBody {
+            message: reply.text().trim().to_owned(),
+        });
         Err(MembersError::Refused {
             status: reply.status.as_u16(),
             message: error.message,

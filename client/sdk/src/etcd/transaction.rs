@@ -24,10 +24,7 @@ impl EtcdClient {
             path: "/berth/transaction",
             body: Some((JSON_TYPE, &text)),
         };
-        let reply = self
-            .send_with_failover(&outgoing)
-            .await
-            .map_err(Failures::into_error)?;
+        let reply = self.send_with_failover(&outgoing).await.map_err(Failures::into_error)?;
         if reply.status.is_success() {
             return serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply));
         }

@@ -261,10 +261,7 @@ mod tests {
         assert_eq!(request.config.exposed_ports.get("80/tcp"), Some(&Empty));
         assert_eq!(request.config.stop_timeout, Some(3));
         assert_eq!(
-            request.host_config.port_bindings["80/tcp"]
-                .as_ref()
-                .expect("bound")[0]
-                .host_port,
+            request.host_config.port_bindings["80/tcp"].as_ref().expect("bound")[0].host_port,
             "8000"
         );
         assert_eq!(request.host_config.port_bindings["81/tcp"], None);
@@ -274,8 +271,7 @@ mod tests {
 
     #[test]
     fn a_command_may_be_one_string_and_a_network_may_be_null() {
-        let request =
-            parse(r#"{"Image":"app","Cmd":"true","HostConfig":null,"NetworkingConfig":{"bridge":null}}"#);
+        let request = parse(r#"{"Image":"app","Cmd":"true","HostConfig":null,"NetworkingConfig":{"bridge":null}}"#);
         assert_eq!(request.config.cmd, Some(Words(vec!["true".into()])));
         assert_eq!(request.host_config, HostConfig::default());
         assert!(request.networking_config.endpoints_config.is_empty());

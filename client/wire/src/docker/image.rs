@@ -105,10 +105,7 @@ document! {
 /// A repository in a registry's search results, in the registry's format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(
-    missing_docs,
-    reason = "the fields are those of Docker's document of that name"
-)]
+#[allow(missing_docs, reason = "the fields are those of Docker's document of that name")]
 pub struct SearchResult {
     #[serde(deserialize_with = "nullable")]
     pub star_count: i64,

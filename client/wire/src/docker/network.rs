@@ -174,10 +174,7 @@ document! {
     }
 }
 
-#[allow(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature that serde asks for"
-)]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
 fn gw_priority_is_default(priority: &i64) -> bool {
     *priority == 0
 }

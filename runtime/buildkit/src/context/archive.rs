@@ -220,9 +220,7 @@ mod tests {
         let mut archive = Archive::default();
         let mut bytes = Vec::new();
         let mut put = |chunk: Option<Bytes>| bytes.extend(chunk.into_iter().flatten());
-        put(archive
-            .entry(&stat("d", DIRECTORY | STICKY | 0o777, 0, ""))
-            .unwrap());
+        put(archive.entry(&stat("d", DIRECTORY | STICKY | 0o777, 0, "")).unwrap());
         put(archive.entry(&stat(&long, SETUID | 0o755, 5, "")).unwrap());
         put(archive.data(Bytes::from_static(b"abc")));
         put(archive.data(Bytes::from_static(b"defg")));
@@ -236,10 +234,7 @@ mod tests {
             let mut entry = entry.unwrap();
             let mut text = String::new();
             entry.read_to_string(&mut text).unwrap();
-            let link = entry
-                .link_name()
-                .unwrap()
-                .map(|link| link.display().to_string().len());
+            let link = entry.link_name().unwrap().map(|link| link.display().to_string().len());
             let path = entry.path().unwrap().display().to_string().len();
             (path, entry.header().mode().unwrap(), text, link)
         });
@@ -256,11 +251,7 @@ mod tests {
 
     #[test]
     fn prefix_applies_to_paths_and_hard_links() {
-        for (mode, link, wanted) in [
-            (0o644, "", ""),
-            (0o644, "b", "d/0/b"),
-            (SYMLINK | 0o777, "b", "b"),
-        ] {
+        for (mode, link, wanted) in [(0o644, "", ""), (0o644, "b", "d/0/b"), (SYMLINK | 0o777, "b", "b")] {
             let prefixed = stat("a", mode, 0, link).with_prefix("d/0");
             assert_eq!(
                 (prefixed.path.as_slice(), prefixed.link.as_slice()),

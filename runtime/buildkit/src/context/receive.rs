@@ -105,8 +105,7 @@ impl FileReceiver {
         while let Some(entry) = self.waiting.get(self.prefetch_cursor) {
             if entry.stat.is_file() {
                 let length = entry.stat.length();
-                let is_full =
-                    self.bytes_ahead + length > MAX_PREFETCH_BYTES || self.files_ahead >= MAX_PREFETCH_FILES;
+                let is_full = self.bytes_ahead + length > MAX_PREFETCH_BYTES || self.files_ahead >= MAX_PREFETCH_FILES;
                 if self.files_ahead > 0 && is_full {
                     return Ok(());
                 }

@@ -18,10 +18,7 @@ pub(super) struct FinalProgress<'a> {
 }
 
 /// Forwards build events as progress updates until the build finishes.
-pub(super) async fn forward_events(
-    progress: &Progress,
-    mut events: mpsc::Receiver<BuildEvent>,
-) -> FinalProgress<'_> {
+pub(super) async fn forward_events(progress: &Progress, mut events: mpsc::Receiver<BuildEvent>) -> FinalProgress<'_> {
     let mut shown = FinalProgress {
         open: None,
         image: None,
@@ -35,15 +32,13 @@ pub(super) async fn forward_events(
             (BuildEvent::Built(id), open) => {
                 start_next_step(progress, open, "exporting to image").await;
                 if let Some(step) = open {
-                    step.report_subtask(&format!("writing image {id}"), 0, 0, true)
-                        .await;
+                    step.report_subtask(&format!("writing image {id}"), 0, 0, true).await;
                 }
                 shown.image = Some(id);
             }
             (BuildEvent::Tagged(name), Some(step)) => {
                 let name = berth_engine::with_tag(&name);
-                step.report_subtask(&format!("naming to {name}"), 0, 0, true)
-                    .await;
+                step.report_subtask(&format!("naming to {name}"), 0, 0, true).await;
             }
             (BuildEvent::Cached, Some(step)) => step.set_cached(),
             (BuildEvent::Output(bytes), Some(step)) => step.log(bytes).await,

@@ -48,9 +48,7 @@ impl Definition {
         let digest = format!("sha256:{digest}");
         // The terminal operation only points to the result.
         let last = Operation {
-            inputs: vec![Input {
-                digest: digest.clone(),
-            }],
+            inputs: vec![Input { digest: digest.clone() }],
             ..Operation::default()
         };
         Self {

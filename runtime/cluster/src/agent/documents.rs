@@ -32,16 +32,8 @@ pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = 
 pub(crate) fn shared_with(host: &HostConfig) -> impl Iterator<Item = &str> {
     let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode].into_iter();
     let lists = host.volumes_from.iter().chain(&host.links).flatten();
-    let named = lists.map(|reference| {
-        reference
-            .split(':')
-            .next()
-            .unwrap_or_default()
-            .trim_start_matches('/')
-    });
-    let all = modes
-        .filter_map(|mode| mode.strip_prefix("container:"))
-        .chain(named);
+    let named = lists.map(|reference| reference.split(':').next().unwrap_or_default().trim_start_matches('/'));
+    let all = modes.filter_map(|mode| mode.strip_prefix("container:")).chain(named);
     all.filter(|reference| !reference.is_empty())
 }
 

@@ -31,10 +31,7 @@ fn since_boot() -> Duration {
 impl Fencing {
     pub(crate) fn new(deadlines: watch::Sender<Deadlines>) -> Self {
         let lease_clock = Mutex::default();
-        Self {
-            lease_clock,
-            deadlines,
-        }
+        Self { lease_clock, deadlines }
     }
 
     fn lease_clock(&self) -> MutexGuard<'_, LeaseClock> {
@@ -66,9 +63,7 @@ impl AgentState {
     /// Extends the fencing deadlines after the store applied a lease write at `index` with a TTL of `seconds`.
     pub(crate) async fn confirm_lease_write(&self, write: LeaseWrite, seconds: u64, index: u64) {
         let lease = Duration::from_secs(seconds);
-        self.fencing
-            .lease_clock()
-            .confirm(write, lease, index, since_boot());
+        self.fencing.lease_clock().confirm(write, lease, index, since_boot());
         let ids = self.records.at_most_once_ids();
         if write.is_visible && !ids.is_empty() {
             self.store

@@ -26,11 +26,7 @@ async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, Cluster
 }
 
 /// Fetches a missing image from another host, falling back to an anonymous registry pull.
-pub(super) async fn fetch(
-    agent: &AgentState,
-    image: &Image,
-    container: &Container,
-) -> Result<(), ClusterError> {
+pub(super) async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
     let _guard = agent.fetching.lock(&image.id).await;
     let mut last_error = "no reachable host has it".to_owned();
     let mut sources = sources(agent, image, container).into_iter();
@@ -92,10 +88,7 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
             .chain(origin_host)
             .map(String::as_str),
     ) {
-        if source != agent.identity.id
-            && view.is_ready(source)
-            && !sources.iter().any(|known| known == source)
-        {
+        if source != agent.identity.id && view.is_ready(source) && !sources.iter().any(|known| known == source) {
             sources.push(source.to_owned());
         }
     }
@@ -104,11 +97,7 @@ fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<Stri
 
 /// Tags an image with the name that the client used. Across the cluster the most recent tag wins, so this is
 /// skipped if it would repoint a name or restore a tag removed before a move.
-pub(super) async fn tag(
-    agent: &AgentState,
-    image: &Image,
-    container: &Container,
-) -> Result<(), ClusterError> {
+pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
     let name = familiar_name(&image.name);
     let is_in_use = agent.store.view.borrow().status.values().any(|status| {
         status
@@ -140,9 +129,7 @@ pub(super) async fn tag(
 
 /// Normalizes an image name to Docker's familiar form: with a tag and without Docker Hub prefixes.
 pub(crate) fn familiar_name(name: &str) -> String {
-    let name = name
-        .trim_start_matches("docker.io/")
-        .trim_start_matches("library/");
+    let name = name.trim_start_matches("docker.io/").trim_start_matches("library/");
     let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
     format!("{name}{}", if has_tag { "" } else { ":latest" })
 }

@@ -113,12 +113,7 @@ impl Observer {
         }
         if !std::mem::replace(&mut self.has_observed, true) {
             // Drop orphaned records: the daemon exited before creating the container, or after removing it.
-            for id in agent
-                .records
-                .ids()
-                .iter()
-                .filter(|id| !self.placed.contains_key(*id))
-            {
+            for id in agent.records.ids().iter().filter(|id| !self.placed.contains_key(*id)) {
                 agent.records.remove(id).await?;
             }
         }
@@ -171,17 +166,9 @@ impl Observer {
     /// Resolves references from newly inspected local containers to cluster containers. Names take precedence
     /// over ID prefixes.
     fn resolve_references(&mut self) {
-        let names: BTreeSet<String> = self
-            .local_containers
-            .values()
-            .map(|entry| entry.name.clone())
-            .collect();
+        let names: BTreeSet<String> = self.local_containers.values().map(|entry| entry.name.clone()).collect();
         for neighbour in self.local_containers.values_mut() {
-            for reference in neighbour
-                .references
-                .drain(..)
-                .filter(|name| !names.contains(name))
-            {
+            for reference in neighbour.references.drain(..).filter(|name| !names.contains(name)) {
                 let placed = || self.placed.values();
                 let by_name = placed().find(|entry| entry.name.trim_start_matches('/') == reference);
                 let found = by_name.or_else(|| placed().find(|entry| entry.id.starts_with(&reference)));
@@ -237,16 +224,13 @@ impl Observer {
         let mut targets =
             references::resolved(request).filter(|_| inspected.state.running && !inspected.state.restarting);
         targets.find_map(|(reference, id)| {
-            let shares = modes
-                .iter()
-                .any(|mode| mode.strip_prefix("container:") == Some(id));
+            let shares = modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
             let mut links = links.into_iter().flatten().filter_map(Value::as_str);
             let is_linked = links.any(|link| references::split(link).0 == reference);
             match self.placed.get(id) {
-                Some(target) if !target.state.running && (shares || is_linked) => Some(format!(
-                    "stopped container {}",
-                    target.name.trim_start_matches('/')
-                )),
+                Some(target) if !target.state.running && (shares || is_linked) => {
+                    Some(format!("stopped container {}", target.name.trim_start_matches('/')))
+                }
                 None if shares && !self.local_containers.contains_key(id) => {
                     Some(format!("removed container {reference}"))
                 }
@@ -277,8 +261,7 @@ impl Observer {
             let neighbour = self.local_containers.values().find(shares);
             let neighbour = neighbour.map(|entry| format!("container {} of its own socket", entry.name));
             let bound = observed.requirements.bound.take().or(neighbour);
-            observed.requirements.bound =
-                bound.or_else(|| self.missing_dependency(inspected, &record.request));
+            observed.requirements.bound = bound.or_else(|| self.missing_dependency(inspected, &record.request));
             observed
         });
         let instance = Instance {

@@ -17,10 +17,7 @@ fn bound_ports(bindings: &PortMap) -> Vec<(u16, &str)> {
     let wanted = bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
         bindings.iter().flatten().filter_map(move |binding| {
-            let address = binding
-                .host_ip
-                .parse()
-                .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+            let address = binding.host_ip.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
             Some((
                 address,
                 binding.host_port.parse::<u16>().ok().filter(|port| *port > 0)?,

@@ -108,12 +108,7 @@ impl Records {
     }
 
     /// Records a container that is about to be created.
-    pub(super) async fn add(
-        &self,
-        id: &str,
-        container: &Container,
-        request: Arc<Request>,
-    ) -> Result<(), ClusterError> {
+    pub(super) async fn add(&self, id: &str, container: &Container, request: Arc<Request>) -> Result<(), ClusterError> {
         let placement = container.placement.as_ref();
         let record = Record {
             format: FORMAT_VERSION,
@@ -137,14 +132,7 @@ impl Records {
     /// Clears the `staged` flag once the container's planned move has taken effect.
     pub(super) async fn adopt(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
-        self.save(
-            id,
-            Record {
-                staged: None,
-                ..record
-            },
-        )
-        .await
+        self.save(id, Record { staged: None, ..record }).await
     }
 
     /// Records that a planned move is about to stop a container. Write errors are only logged, so that a host
@@ -193,8 +181,7 @@ impl Records {
         let mut changed = Vec::new();
         for (id, record) in self.all().iter_mut() {
             let container = state.containers.get(id);
-            let Some(container) =
-                container.filter(|entry| entry.is_settled() && entry.host() == Some(&self.host))
+            let Some(container) = container.filter(|entry| entry.is_settled() && entry.host() == Some(&self.host))
             else {
                 continue;
             };

@@ -45,9 +45,7 @@ impl ContainerChanges {
             body["HostConfig"]["BlkioWeight"] = weight.clone();
         }
         self.apply_networks(body, requested);
-        let original = body
-            .pointer_mut("/HostConfig/Links")
-            .and_then(Value::as_array_mut);
+        let original = body.pointer_mut("/HostConfig/Links").and_then(Value::as_array_mut);
         if let Some((original, remaining)) = original.zip(self.links.as_ref()) {
             original.retain(|link| {
                 remaining
@@ -104,8 +102,7 @@ impl ContainerChanges {
                 // The links belonged to the old network and would mean something else on the default network.
                 body["HostConfig"]["Links"] = Value::Null;
             }
-            body["HostConfig"]["NetworkMode"] =
-                json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
+            body["HostConfig"]["NetworkMode"] = json!(self.endpoints.keys().next().map_or("bridge", String::as_str));
         } else if !is_default {
             body["HostConfig"]["NetworkMode"] = json!(name);
         }
@@ -167,8 +164,7 @@ mod tests {
                 endpoints: [(joined.to_owned(), json!({}))].into(),
                 ..ContainerChanges::default()
             };
-            let requested =
-                [("db01", "back"), ("ff", "db")].map(|(id, name)| (id.to_owned(), json!({ "Name": name })));
+            let requested = [("db01", "back"), ("ff", "db")].map(|(id, name)| (id.to_owned(), json!({ "Name": name })));
             let mut body = json!({ "HostConfig": { "NetworkMode": mode, "Links": ["sql"] } });
             changes.apply(&mut body, &requested.into(), false);
             let host = &body["HostConfig"];

@@ -36,9 +36,7 @@ pub(super) fn replace(body: &mut Value, replacements: &Replacements<'_>, anonymo
     }
     let host = &mut body["HostConfig"];
     for (mode, own) in NAMESPACE_MODES {
-        let name = host[mode]
-            .as_str()
-            .and_then(|mode| mode.strip_prefix("container:"));
+        let name = host[mode].as_str().and_then(|mode| mode.strip_prefix("container:"));
         match name.and_then(|name| replacements.get(name)) {
             Some(Some(id)) => host[mode] = json!(format!("container:{id}")),
             Some(None) => host[mode] = json!(own),

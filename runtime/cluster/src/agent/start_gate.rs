@@ -23,11 +23,7 @@ pub(super) struct InterruptedContainers {
 impl InterruptedContainers {
     pub(super) fn open(dir: &ClusterDir, is_placed: impl Fn(&str) -> bool) -> Self {
         let text = dir.read(INTERRUPTED_FILE).unwrap_or_default();
-        let ids = text
-            .lines()
-            .filter(|id| is_placed(id))
-            .map(str::to_owned)
-            .collect();
+        let ids = text.lines().filter(|id| is_placed(id)).map(str::to_owned).collect();
         Self {
             dir: dir.clone(),
             ids: Mutex::new(ids),
@@ -72,18 +68,12 @@ impl AgentState {
     /// killed at its fencing deadline.
     pub(crate) fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         let Some(Record {
-            request,
-            is_dependency,
-            ..
+            request, is_dependency, ..
         }) = self.records.get(id)
         else {
             return false;
         };
-        if !(has_policy
-            || is_dependency
-            || request.reschedule == ReschedulePolicy::Always
-            || request.is_single())
-        {
+        if !(has_policy || is_dependency || request.reschedule == ReschedulePolicy::Always || request.is_single()) {
             self.interrupted.remove(id);
         } else if was_interrupted {
             self.interrupted.save([id.to_owned()]);
@@ -93,10 +83,7 @@ impl AgentState {
 
     /// Returns `None` if the container may start immediately, or a future that resolves to whether it still
     /// belongs to this host.
-    pub(crate) fn delay_start(
-        self: &Arc<Self>,
-        id: &str,
-    ) -> Option<impl Future<Output = bool> + Send + use<>> {
+    pub(crate) fn delay_start(self: &Arc<Self>, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         let agent = Arc::clone(self);
         let record = agent.records.get(id)?;
         agent.records.starting().insert(id.to_owned());
@@ -138,9 +125,7 @@ impl AgentState {
         let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
         let view = self.store.snapshot();
         let placement = view.containers.get(id).and_then(|entry| entry.placement.as_ref());
-        placement.is_some_and(|placement| {
-            placement.host != self.identity.id && Some(placement.index) == stopped_for
-        })
+        placement.is_some_and(|placement| placement.host != self.identity.id && Some(placement.index) == stopped_for)
     }
 
     /// Called once the engine has started a delayed container or decided not to.

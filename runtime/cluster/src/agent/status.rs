@@ -45,11 +45,7 @@ pub(super) fn status_of(
             ports: named.clone(),
             ..resources(&inspected.host_config)
         },
-        bound: request
-            .requirements
-            .bound
-            .clone()
-            .or_else(|| mounted_data(inspected)),
+        bound: request.requirements.bound.clone().or_else(|| mounted_data(inspected)),
         ties: containers
             .chain(networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned())))
             .collect(),
@@ -93,16 +89,11 @@ fn links(inspected: &ContainerInspect, request: &Request) -> Option<Vec<String>>
         "" | "default" | "bridge"
     );
     let remaining = inspected.host_config.links.iter().flatten();
-    (is_default && !requested["Links"][0].is_null())
-        .then(|| remaining.map(|link| alias(link).to_owned()).collect())
+    (is_default && !requested["Links"][0].is_null()).then(|| remaining.map(|link| alias(link).to_owned()).collect())
 }
 
 fn health(inspected: &ContainerInspect) -> Health {
-    let check = inspected
-        .state
-        .health
-        .as_ref()
-        .filter(|_| inspected.state.running);
+    let check = inspected.state.health.as_ref().filter(|_| inspected.state.running);
     match check.map(|health| health.status.as_str()) {
         _ if inspected.state.restarting => Health::Unhealthy,
         Some("starting") => Health::Starting,
@@ -115,12 +106,7 @@ fn health(inspected: &ContainerInspect) -> Health {
 /// Whether the reported status includes all changes from `docker update`, `rm --link`, `network connect` and
 /// `network disconnect`.
 pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStatus) -> bool {
-    let aliases = inspected
-        .host_config
-        .links
-        .iter()
-        .flatten()
-        .map(|link| alias(link));
+    let aliases = inspected.host_config.links.iter().flatten().map(|link| alias(link));
     observed.changes["host_config"] == pick(&json!(inspected.host_config), &UPDATABLE_FIELDS)
         && observed
             .changes
@@ -137,36 +123,26 @@ pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStat
 /// The first named volume or bind mount of a container, possibly inherited from a container that has since
 /// been removed.
 fn mounted_data(inspected: &ContainerInspect) -> Option<String> {
-    inspected
-        .mounts
-        .iter()
-        .find_map(|mount| match mount.kind.as_str() {
-            "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
-            "bind" => Some(format!("path {}", mount.source)),
-            _ => None,
-        })
+    inspected.mounts.iter().find_map(|mount| match mount.kind.as_str() {
+        "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
+        "bind" => Some(format!("path {}", mount.source)),
+        _ => None,
+    })
 }
 
 /// The container's requested endpoint settings per network, without engine-assigned values.
 fn endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
-    let networks = inspected
-        .network_settings
-        .networks
-        .iter()
-        .map(|(name, endpoint)| {
-            let mut endpoint = endpoint.clone();
-            if let Some(aliases) = &mut endpoint.aliases {
-                // The engine adds the short ID to the requested aliases.
-                aliases.retain(|alias| Some(alias.as_str()) != inspected.id.get(..12));
-            }
-            (
-                name.clone(),
-                pick(
-                    &json!(endpoint),
-                    &["IPAMConfig", "Links", "Aliases", "DriverOpts"],
-                ),
-            )
-        });
+    let networks = inspected.network_settings.networks.iter().map(|(name, endpoint)| {
+        let mut endpoint = endpoint.clone();
+        if let Some(aliases) = &mut endpoint.aliases {
+            // The engine adds the short ID to the requested aliases.
+            aliases.retain(|alias| Some(alias.as_str()) != inspected.id.get(..12));
+        }
+        (
+            name.clone(),
+            pick(&json!(endpoint), &["IPAMConfig", "Links", "Aliases", "DriverOpts"]),
+        )
+    });
     networks.collect()
 }
 
@@ -181,11 +157,7 @@ mod tests {
         assert!(is_reported(&inspected, &status));
         inspected.host_config.blkio_weight = 300;
         assert!(!is_reported(&inspected, &status));
-        status
-            .changes
-            .as_object_mut()
-            .expect("fields")
-            .remove("blkio_weight");
+        status.changes.as_object_mut().expect("fields").remove("blkio_weight");
         assert!(is_reported(&inspected, &status));
     }
 }

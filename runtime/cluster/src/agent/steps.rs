@@ -25,11 +25,7 @@ pub(super) async fn fetch(agent: &AgentState, container: &Container) -> Result<(
 }
 
 /// Creates the container along with its image, networks and volumes. Returns the engine's warnings.
-pub(super) async fn create(
-    agent: &AgentState,
-    id: &str,
-    container: &Container,
-) -> Result<Vec<String>, ClusterError> {
+pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) -> Result<Vec<String>, ClusterError> {
     let request = request_of(container)?;
     if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
         // This container is left over from before the host left the cluster, so the agent must not replace it.
@@ -135,20 +131,13 @@ async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Re
         let archive = STANDARD
             .decode(&upload.archive)
             .map_err(|error| ClusterError::internal("reading copied files", &error))?;
-        agent
-            .engines
-            .local()
-            .upload(id, &upload.query, archive.into())
-            .await?;
+        agent.engines.local().upload(id, &upload.query, archive.into()).await?;
     }
     Ok(())
 }
 
 /// Finds the references of a moved container that no longer resolve to their original targets.
-async fn outdated_references<'a>(
-    agent: &AgentState,
-    request: &'a Request,
-) -> Result<Replacements<'a>, ClusterError> {
+async fn outdated_references<'a>(agent: &AgentState, request: &'a Request) -> Result<Replacements<'a>, ClusterError> {
     let mut replacements = Replacements::new();
     for (reference, id) in references::resolved(request) {
         let target = agent.engines.local().container(id).await?;
@@ -222,39 +211,20 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
         // The removal kills a container that cannot be stopped.
         drop(engine.stop(id).await);
         let (view, own) = (agent.store.snapshot(), agent.identity.id.as_str());
-        let is_staged = agent
-            .records
-            .get(id)
-            .is_some_and(|record| record.staged.is_some());
+        let is_staged = agent.records.get(id).is_some_and(|record| record.staged.is_some());
         let is_elsewhere = |host: fn(&Container) -> Option<&str>| {
-            view.containers
-                .get(id)
-                .is_some_and(|entry| host(entry) != Some(own))
+            view.containers.get(id).is_some_and(|entry| host(entry) != Some(own))
         };
         let is_aborted = is_staged && is_elsewhere(Container::instance_host);
         // A `compose down` in the meantime could not remove the project's networks from this host.
-        let is_down =
-            !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT);
-        let eviction = view
-            .eviction(own, id)
-            .map(|eviction| **eviction)
-            .unwrap_or_default();
+        let is_down = !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT);
+        let eviction = view.eviction(own, id).map(|eviction| **eviction).unwrap_or_default();
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
         let is_unused = is_aborted && inspected.state.status == "created" && !shares_volumes(&view, id);
-        engine
-            .remove_container(id, is_unused || eviction.with_volumes)
-            .await?;
+        engine.remove_container(id, is_unused || eviction.with_volumes).await?;
         for (_, network) in networks_of(&inspected) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
-            if has_moved
-                || is_down
-                    && engine
-                        .network(network)
-                        .await
-                        .ok()
-                        .flatten()
-                        .is_some_and(is_of_project)
-            {
+            if has_moved || is_down && engine.network(network).await.ok().flatten().is_some_and(is_of_project) {
                 remove_if_unused(agent, network).await;
             }
         }
@@ -270,11 +240,8 @@ fn shares_volumes(state: &State, id: &str) -> bool {
         .containers
         .iter()
         .filter_map(|(consumer, entry)| Some((consumer, entry.request.as_ref()?)));
-    let mut consumers =
-        requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
-    consumers.any(|(consumer, request)| {
-        consumer == id || references::resolved(request).any(|(_, target)| target == id)
-    })
+    let mut consumers = requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
+    consumers.any(|(consumer, request)| consumer == id || references::resolved(request).any(|(_, target)| target == id))
 }
 
 /// Removes a network that moved to another host, unless a local container refers to it.

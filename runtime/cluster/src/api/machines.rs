@@ -18,9 +18,7 @@ fn store_unavailable(error: &SdkError) -> ClusterError {
 
 fn key(name: &str) -> Result<String, ClusterError> {
     let is_name = name.starts_with(|ch: char| ch.is_ascii_alphanumeric())
-        && name
-            .chars()
-            .all(|ch| ch.is_ascii_alphanumeric() || "-.".contains(ch));
+        && name.chars().all(|ch| ch.is_ascii_alphanumeric() || "-.".contains(ch));
     is_name
         .then(|| keys::of("machines", name))
         .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is not a valid machine name")))

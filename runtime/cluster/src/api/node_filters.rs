@@ -7,10 +7,7 @@ use berth_wire::cluster::HostRow;
 use crate::error::ClusterError;
 
 /// Keeps the hosts that have all wanted labels, and match one value of each other filter.
-pub(super) fn apply(
-    rows: &mut Vec<HostRow>,
-    filters: &BTreeMap<String, Vec<String>>,
-) -> Result<(), ClusterError> {
+pub(super) fn apply(rows: &mut Vec<HostRow>, filters: &BTreeMap<String, Vec<String>>) -> Result<(), ClusterError> {
     for (kind, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
         let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));
         let has_labels = |labels: &BTreeMap<String, String>| {

@@ -62,11 +62,7 @@ pub(super) async fn remove(
     respond(&cluster.remove_host(&row.host, query.force.0).await?)
 }
 
-pub(super) async fn change_host(
-    InCluster(joined): InCluster,
-    Path(host): Path<String>,
-    body: Bytes,
-) -> ApiResult {
+pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {
     let (row, change): (HostRow, SettingsChange) = (joined.host_row(&host)?, parse(&body)?);
     let apply = |settings: &mut HostSettings| {
         settings.availability = change.availability.unwrap_or(settings.availability);
@@ -129,9 +125,7 @@ fn node(row: &HostRow, view: &View) -> Value {
         .get("architecture")
         .map_or(std::env::consts::ARCH, String::as_str);
     // Hosts report `GOARCH` names, while Swarm shows `uname` names.
-    let architecture = architecture
-        .replace("amd64", "x86_64")
-        .replace("arm64", "aarch64");
+    let architecture = architecture.replace("amd64", "x86_64").replace("arm64", "aarch64");
     let state = if row.silent.is_none() { "ready" } else { "down" };
     json!({
         "ID": host.id, "Version": { "Index": settings_version(view, &host.id) },

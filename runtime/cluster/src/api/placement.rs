@@ -62,12 +62,7 @@ impl ClusterStore {
             quorum: true,
             ..GetOptions::default()
         };
-        if let Ok(Ok(read)) = timeout(
-            CATCH_UP_TIMEOUT,
-            self.client.get(&keys::of("settings", host), quorum),
-        )
-        .await
-        {
+        if let Ok(Ok(read)) = timeout(CATCH_UP_TIMEOUT, self.client.get(&keys::of("settings", host), quorum)).await {
             let index = read.event.node.modified_index;
             self.wait_for_view(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
@@ -102,11 +97,7 @@ impl ClusterStore {
                 )));
             }
             settings.availability_index = view.availability_index(host).filter(|_| !sets_availability);
-            settings
-                .host
-                .labels
-                .keys()
-                .try_for_each(|name| check_label(name))?;
+            settings.host.labels.keys().try_for_each(|name| check_label(name))?;
             let value = serde_json::to_string(&settings).unwrap_or_default();
             if value.len() > MAX_LABEL_BYTES {
                 return Err(ClusterError::bad_request(format!(
@@ -164,10 +155,7 @@ pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<
             rows.extend(explain_rejection(&view, &name));
         }
         let hosts = joined.rows_with_votes().await;
-        for row in rows
-            .iter_mut()
-            .filter(|row| row.fail_over.starts_with("it moves"))
-        {
+        for row in rows.iter_mut().filter(|row| row.fail_over.starts_with("it moves")) {
             if !has_majority_without(&hosts, &row.host) {
                 "it waits for that host: without it the store has no majority".clone_into(&mut row.fail_over);
             }
@@ -209,11 +197,7 @@ pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> A
     let to = joined.host_row(&to)?.host.id;
     let container = view.containers.get(&id);
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
-    match joined
-        .store
-        .write_for_client(&move_order(&id, container, &to))
-        .await
-    {
+    match joined.store.write_for_client(&move_order(&id, container, &to)).await {
         CommitOutcome::Applied => respond(&()),
         CommitOutcome::Rejected => Err(rejected()),
         CommitOutcome::Unknown => Err(unconfirmed()),

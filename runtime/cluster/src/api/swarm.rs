@@ -36,15 +36,10 @@ async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), Clus
     let Some(joined) = cluster.joined().filter(|_| wanted != Availability::Active) else {
         return Ok(());
     };
-    let change =
-        |settings: &mut HostSettings| std::mem::replace(&mut settings.availability, wanted) != wanted;
-    let changed = joined
-        .store
-        .change_settings(&joined.identity.id, None, change)
-        .await;
-    changed.map_err(|error| {
-        ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}"))
-    })
+    let change = |settings: &mut HostSettings| std::mem::replace(&mut settings.availability, wanted) != wanted;
+    let changed = joined.store.change_settings(&joined.identity.id, None, change).await;
+    changed
+        .map_err(|error| ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}")))
 }
 
 pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Query<ForceQuery>) -> ApiResult {

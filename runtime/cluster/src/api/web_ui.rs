@@ -49,9 +49,8 @@ impl Cluster {
             }
             [host, "logs", container] if may_see_secrets => {
                 let is_id = container.bytes().all(|ch| ch.is_ascii_hexdigit());
-                let target = format!(
-                    "/containers/{container}/logs?stdout=1&stderr=1&timestamps=1&tail={LOG_TAIL_LINES}"
-                );
+                let target =
+                    format!("/containers/{container}/logs?stdout=1&stderr=1&timestamps=1&tail={LOG_TAIL_LINES}");
                 let response = joined.engines.get(host, &target, LOGS_TIMEOUT).await.ok()?;
                 (is_id && response.status.is_success()).then(|| (TEXT, demultiplex_log(&response.body)))
             }

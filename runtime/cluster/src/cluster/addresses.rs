@@ -19,9 +19,9 @@ pub(super) struct Addresses {
 }
 
 pub(super) fn with_port(text: &str, port: u16) -> String {
-    let has_port = text.rsplit_once(':').is_some_and(|(host, port)| {
-        port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
-    });
+    let has_port = text
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']')));
     if has_port {
         text.to_owned()
     } else {
@@ -71,20 +71,14 @@ pub(super) async fn resolve(
         // The Docker CLI's default.
         "" | "0.0.0.0" | "::" => bind_ip,
         name => of_interface(name).or_else(|| name.parse().ok()).ok_or_else(|| {
-            ClusterError::bad_request(format!(
-                "--listen-addr {listen:?}: it must be an address of this host"
-            ))
+            ClusterError::bad_request(format!("--listen-addr {listen:?}: it must be an address of this host"))
         })?,
     };
     let listen = SocketAddr::new(address, port);
     let (host, port) = split(advertise, port);
     if !host.is_empty() {
         let address = of_interface(&host).map_or(host, |address| address.to_string());
-        return Ok(Addresses {
-            listen,
-            address,
-            port,
-        });
+        return Ok(Addresses { listen, address, port });
     }
     let address = if listen.ip().is_unspecified() {
         detect_advertise_address(other, bridge)?
@@ -119,21 +113,14 @@ pub(super) fn is_local_address(address: &str) -> bool {
 
 /// The source address of the route to `other`. Without `other`, that of the default route, or else the first
 /// external IPv4 address.
-pub(super) fn detect_advertise_address(
-    other: Option<SocketAddr>,
-    bridge: &str,
-) -> Result<IpAddr, ClusterError> {
+pub(super) fn detect_advertise_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
         // No fallback: a guessed address would be advertised to the other hosts.
-        return source_address_for(other).map_err(|error| {
-            ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip()))
-        });
+        return source_address_for(other)
+            .map_err(|error| ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip())));
     }
     let is_internal = |name: &str| {
-        name.starts_with(bridge)
-            || INTERNAL_INTERFACE_PREFIXES
-                .iter()
-                .any(|inner| name.starts_with(inner))
+        name.starts_with(bridge) || INTERNAL_INTERFACE_PREFIXES.iter().any(|inner| name.starts_with(inner))
     };
     let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
     let external: Vec<IpAddr> = external.map(|(_, address)| address).collect();

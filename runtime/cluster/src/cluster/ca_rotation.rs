@@ -154,11 +154,7 @@ async fn apply_step_on(
 }
 
 /// Sends a rotation step to a host. Returns `None` if it is unreachable.
-async fn send_step(
-    joined: &JoinedHost,
-    host: &HostDocument,
-    step: &RotationStep,
-) -> Option<Result<(), ClusterError>> {
+async fn send_step(joined: &JoinedHost, host: &HostDocument, step: &RotationStep) -> Option<Result<(), ClusterError>> {
     if host.id == joined.identity.id {
         return Some(joined.rotation.apply(step).await);
     }
@@ -200,11 +196,7 @@ pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CHECK_INTERVAL;
-        let problem = if has_lease {
-            None
-        } else {
-            joined.ca_problem().await
-        };
+        let problem = if has_lease { None } else { joined.ca_problem().await };
         if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
             tracing::error!("{problem}");
         }

@@ -43,13 +43,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
     };
     // A clone may have taken over the identity at another address while this machine was off.
     let target = format!("/v2/keys{}", berth_scheduler::keys::of("hosts", &own.id));
-    let lookup = request_members(
-        &transport,
-        &own.key,
-        &own.peers,
-        (Method::GET, &target),
-        String::new(),
-    );
+    let lookup = request_members(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
         let event: Event = response.ok()?.json().ok()?;
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
@@ -80,23 +74,13 @@ async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), addre
     if is_local_address(address) {
         return false;
     }
-    let Ok(stream) = transport
-        .dial(&host_port(address, port), PeerService::Joining)
-        .await
-    else {
+    let Ok(stream) = transport.dial(&host_port(address, port), PeerService::Joining).await else {
         return false;
     };
     if !crate::transport::tls::is_host(&stream, id) {
         return false;
     }
-    match post_json::<bool>(
-        stream,
-        crate::membership::join::DUPLICATE_PATH,
-        &lease,
-        CONNECT_TIMEOUT,
-    )
-    .await
-    {
+    match post_json::<bool>(stream, crate::membership::join::DUPLICATE_PATH, &lease, CONNECT_TIMEOUT).await {
         Ok(is_other) => is_other,
         // An older version refuses the request.
         Err(error) => error.status() == 403,

@@ -77,10 +77,7 @@ async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<Str
             // Another command has changed the secret meanwhile.
             Err(error)
                 if Instant::now() < deadline
-                    && matches!(
-                        error.store_code(),
-                        Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)
-                    ) => {}
+                    && matches!(error.store_code(), Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)) => {}
             Err(error) => return Err(write_error(&error)),
         }
     }
@@ -192,10 +189,7 @@ impl Cluster {
                     sleep(RETRY_INTERVAL).await
                 }
                 Err(error) => {
-                    return Err(ClusterError::internal(
-                        "registering this host in the store",
-                        &error,
-                    ));
+                    return Err(ClusterError::internal("registering this host in the store", &error));
                 }
             }
         }
@@ -292,8 +286,7 @@ impl Cluster {
         };
         let admission = request_admission(&token, &applicant, &listener, other).await?;
         let written = self.dir.write(CA_CERT_FILE, &admission.authority);
-        let written =
-            written.and_then(|()| self.dir.write(HOST_PEM_FILE, &(secret + &admission.certificate)));
+        let written = written.and_then(|()| self.dir.write(HOST_PEM_FILE, &(secret + &admission.certificate)));
         own = LocalHostConfig {
             id: admission.host.id,
             name: admission.host.name,
@@ -314,12 +307,7 @@ impl Cluster {
         }
     }
 
-    async fn abort_join(
-        &self,
-        own: &LocalHostConfig,
-        members: &[String],
-        error: ClusterError,
-    ) -> ClusterError {
+    async fn abort_join(&self, own: &LocalHostConfig, members: &[String], error: ClusterError) -> ClusterError {
         let is_withdrawn = self.withdraw(own, members).await;
         let error = match self.revert_to_standalone(StoreRole::Standalone).await {
             Ok(()) => error,
@@ -387,14 +375,8 @@ impl Cluster {
         // Delete the host record last, because peers reject this host without it. The lease expires by itself.
         for kind in ["status", "hosts"] {
             let target = format!("/v2/keys{}", key(kind, &own.id));
-            let deleted = request_members(
-                &transport,
-                &own.key,
-                members,
-                (Method::DELETE, &target),
-                String::new(),
-            )
-            .await;
+            let deleted =
+                request_members(&transport, &own.key, members, (Method::DELETE, &target), String::new()).await;
             if let (Err(error), "hosts") = (deleted, kind) {
                 tracing::warn!(
                     reason = %error,

@@ -36,9 +36,7 @@ impl Cluster {
             let reason = error.chain();
             ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
         };
-        let state = retry(|| QuorumView::read(&joined.store.client))
-            .await
-            .map_err(failed)?;
+        let state = retry(|| QuorumView::read(&joined.store.client)).await.map_err(failed)?;
         let members = joined.store.client.standings().await.unwrap_or_default();
         let voters = members.iter().filter(|known| !known.is_learner);
         if voters.map(|known| &known.member.name).eq([&host.name]) && host.name != joined.identity.name() {
@@ -95,12 +93,7 @@ impl Cluster {
         };
         let alone = self.become_standalone(&joined, was_last).await;
         let kept = self.store_control.take_archived_dirs().into_iter();
-        let kept = kept.map(|path| {
-            format!(
-                "store data that is no longer in use is kept in {}",
-                path.display()
-            )
-        });
+        let kept = kept.map(|path| format!("store data that is no longer in use is kept in {}", path.display()));
         let notes = warning.into_iter().chain(kept);
         if let Err(error) = alone {
             let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
@@ -118,9 +111,8 @@ impl Cluster {
     /// Switches to a standalone store. The last host keeps the cluster's keys.
     async fn become_standalone(&self, joined: &JoinedHost, was_last: bool) -> Result<(), ClusterError> {
         joined.remove_foreign_containers(&joined.store.snapshot()).await?;
-        let holds_member = joined.identity.own().is_member
-            || self.store_control.has_saved_store()
-            || self.store_control.was_removed();
+        let holds_member =
+            joined.identity.own().is_member || self.store_control.has_saved_store() || self.store_control.was_removed();
         if holds_member && !was_last {
             return self.revert_to_standalone(StoreRole::Restored).await;
         }
@@ -268,10 +260,7 @@ fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
 
 /// A member may leave only if the others have a majority without it.
 fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterError> {
-    let others = state
-        .hosts
-        .values()
-        .filter(|host| host.is_member && host.id != own);
+    let others = state.hosts.values().filter(|host| host.is_member && host.id != own);
     let (lost, alive): (Vec<_>, Vec<_>) = others.partition(|host| state.is_lost(&host.id));
     if lost.is_empty() || alive.len() > lost.len() {
         return Ok(());
@@ -285,9 +274,7 @@ fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterE
 }
 
 /// Retries an idempotent operation until `STORE_TIMEOUT`.
-pub(super) async fn retry<T, F: Future<Output = Result<T, SdkError>>>(
-    step: impl Fn() -> F,
-) -> Result<T, SdkError> {
+pub(super) async fn retry<T, F: Future<Output = Result<T, SdkError>>>(step: impl Fn() -> F) -> Result<T, SdkError> {
     let deadline = Instant::now() + STORE_TIMEOUT;
     loop {
         match step().await {

@@ -64,8 +64,7 @@ impl LocalKeys {
             quorum: true,
         };
         let root = store.get("/", options).await;
-        let root = root
-            .map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
+        let root = root.map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
         collect(root.event.node, services, None, &mut keys);
         keys.directories.reverse();
         keys.v3 = read_unleased_keys(store).await.map_err(|error| {
@@ -104,9 +103,7 @@ impl LocalKeys {
             }
         }
         let copy = |entry: Entry| {
-            let needs_ttl = taken
-                .iter()
-                .any(|key| Path::new(&entry.node.key).starts_with(key));
+            let needs_ttl = taken.iter().any(|key| Path::new(&entry.node.key).starts_with(key));
             let copied = copy_v2(store.clone(), entry, needs_ttl);
             async { copied.await.map(drop) }
         };
@@ -132,20 +129,13 @@ where
 
 /// Returns false if the entry has expired or its key exists. `needs_ttl` means that its expiring parent
 /// directory was not copied.
-async fn copy_v2(
-    store: EtcdClient,
-    Entry { node, deadline }: Entry,
-    needs_ttl: bool,
-) -> Result<bool, ClusterError> {
+async fn copy_v2(store: EtcdClient, Entry { node, deadline }: Entry, needs_ttl: bool) -> Result<bool, ClusterError> {
     let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     if remaining == Some(Duration::ZERO) {
         return Ok(false);
     }
     // Under a copied directory an entry keeps only its own TTL, because a client may refresh the directory.
-    let own = node
-        .ttl
-        .filter(|_| !needs_ttl)
-        .map(|ttl| ttl.max(1).cast_unsigned());
+    let own = node.ttl.filter(|_| !needs_ttl).map(|ttl| ttl.max(1).cast_unsigned());
     let inherited = remaining.filter(|_| needs_ttl).map(|left| left.as_secs() + 1);
     let options = SetOptions {
         prev_exist: Some(false),
@@ -156,10 +146,7 @@ async fn copy_v2(
             .map(|ttl| (ttl + u64::from(node.dir)).min(MAX_TTL_SECONDS)),
         ..SetOptions::default()
     };
-    match store
-        .set(&node.key, &node.value.unwrap_or_default(), &options)
-        .await
-    {
+    match store.set(&node.key, &node.value.unwrap_or_default(), &options).await {
         Ok(_) => Ok(true),
         Err(error)
             if error
@@ -200,10 +187,7 @@ async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> 
 }
 
 fn warn_key_exists(key: &str) {
-    tracing::warn!(
-        key,
-        "key already exists in the cluster; keeping the cluster's value"
-    );
+    tracing::warn!(key, "key already exists in the cluster; keeping the cluster's value");
 }
 
 fn v3_name(pair: &KeyValue) -> String {

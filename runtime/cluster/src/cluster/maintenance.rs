@@ -98,11 +98,7 @@ impl Cluster {
 
     /// Tracks changes of the interface address, unless the operator set the advertise address. A member
     /// announces its address to its peers at startup, even without a quorum.
-    async fn refresh_address(
-        &self,
-        joined: &JoinedHost,
-        state: &mut AddressState,
-    ) -> Result<(), ClusterError> {
+    async fn refresh_address(&self, joined: &JoinedHost, state: &mut AddressState) -> Result<(), ClusterError> {
         let own = joined.identity.own();
         if own.is_fixed || *state != AddressState::TrackingRoute && is_local_address(&own.address) {
             return Ok(());
@@ -124,14 +120,8 @@ impl Cluster {
         if address == own.address {
             return Ok(());
         }
-        tracing::warn!(
-            before = own.address,
-            now = address,
-            "this host has another address now"
-        );
-        let own = joined
-            .identity
-            .update_config(|own| own.address.clone_from(&address))?;
+        tracing::warn!(before = own.address, now = address, "this host has another address now");
+        let own = joined.identity.update_config(|own| own.address.clone_from(&address))?;
         if own.is_member && !self.store_control.is_data_missing() {
             let role = StoreRole::Member(self.member_settings(&own, None));
             self.store_control.set_role(role).await?;

@@ -93,10 +93,7 @@ async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), Clust
         .filter_map(|url| Some(url.split_once("://")?.1.trim_end_matches('/')))
         .collect();
     for address in &addresses {
-        if matches!(
-            timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
-            Ok(Ok(_))
-        ) {
+        if matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
             return Ok(());
         }
     }
@@ -137,11 +134,7 @@ pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBo
 
 impl Cluster {
     /// Startup settings for this host's store member.
-    pub(super) fn member_settings(
-        &self,
-        own: &LocalHostConfig,
-        initial_cluster: Option<String>,
-    ) -> MemberSettings {
+    pub(super) fn member_settings(&self, own: &LocalHostConfig, initial_cluster: Option<String>) -> MemberSettings {
         settings(&self.dir, own, initial_cluster, &self.odd_voters)
     }
 
@@ -189,10 +182,7 @@ impl Cluster {
         let mut others = Vec::new();
         let mut is_added = false;
         for member in members {
-            let is_own = member
-                .peer_urls
-                .iter()
-                .any(|known| known.trim_end_matches('/') == url);
+            let is_own = member.peer_urls.iter().any(|known| known.trim_end_matches('/') == url);
             if !is_own {
                 let name = if member.name.is_empty() {
                     &member.id
@@ -265,10 +255,7 @@ impl Cluster {
         };
         let written = write_host(&joined.store.client, &document, false).await;
         written.map_err(|error| ClusterError::unavailable(error.chain()))?;
-        tracing::warn!(
-            host = lost.name,
-            "this host replaces an unresponsive store member"
-        );
+        tracing::warn!(host = lost.name, "this host replaces an unresponsive store member");
         Ok(())
     }
 
@@ -297,11 +284,7 @@ impl Cluster {
         if let Err(error) = self.store_control.set_role(StoreRole::Removed).await {
             tracing::warn!(reason = %error, "the data of the removed member was not set aside");
         }
-        if self
-            .running()
-            .as_ref()
-            .is_some_and(|running| running.relay.is_some())
-        {
+        if self.running().as_ref().is_some_and(|running| running.relay.is_some()) {
             return Ok(());
         }
         self.start_relay(joined).await
@@ -334,8 +317,7 @@ impl Cluster {
         for member in members {
             match joined.transport.dial(&member, PeerService::Joining).await {
                 Ok(stream) => {
-                    let granted: PemResponse =
-                        post_json(stream, GET_AUTHORITY_KEY, &(), RESPONSE_TIMEOUT).await?;
+                    let granted: PemResponse = post_json(stream, GET_AUTHORITY_KEY, &(), RESPONSE_TIMEOUT).await?;
                     return joined.identity.dir.write(CA_KEY_FILE, &granted.text);
                 }
                 Err(error) => last_error = ClusterError::internal(&format!("calling {member}"), &error),
@@ -370,10 +352,7 @@ impl Cluster {
             match result {
                 Ok(()) => break Ok(()),
                 // The other hosts may have left meanwhile, and the only member cannot be removed.
-                Err(error)
-                    if started.elapsed() > REMOVE_MEMBER_TIMEOUT
-                        || joined.store.snapshot().hosts.len() == 1 =>
-                {
+                Err(error) if started.elapsed() > REMOVE_MEMBER_TIMEOUT || joined.store.snapshot().hosts.len() == 1 => {
                     break Err(membership_error(error));
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,

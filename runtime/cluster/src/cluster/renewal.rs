@@ -32,8 +32,7 @@ fn first_certificate(text: &str) -> Result<CertificateDer<'static>, ClusterError
 }
 
 fn is_valid_for(text: &str, time: Duration) -> bool {
-    first_certificate(text)
-        .is_ok_and(|certificate| remaining_validity(&certificate).is_some_and(|rest| rest > time))
+    first_certificate(text).is_ok_and(|certificate| remaining_validity(&certificate).is_some_and(|rest| rest > time))
 }
 
 /// Replaces the CA certificate with a renewed one for the same key.
@@ -43,9 +42,10 @@ fn adopt_ca_certificate(joined: &JoinedHost, certificate: &str) -> Result<(), Cl
             "the new certificate belongs to a different CA",
         ));
     }
-    joined.identity.dir.update_pem_blocks(CA_CERT_FILE, |all| {
-        drop(all.splice(..1, [certificate.to_owned()]))
-    })?;
+    joined
+        .identity
+        .dir
+        .update_pem_blocks(CA_CERT_FILE, |all| drop(all.splice(..1, [certificate.to_owned()])))?;
     tracing::info!("the cluster CA has a new certificate");
     joined.transport.reload()
 }
@@ -58,10 +58,7 @@ pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Resul
         joined.identity.dir.read(HOST_PEM_FILE)?,
     );
     let ca_expired = !is_valid_for(&authority, Duration::ZERO);
-    if !ca_expired
-        && is_valid_for(&identity_pem, HOST_CERT_RENEW_BEFORE)
-        && identity_pem.ends_with(&authority)
-    {
+    if !ca_expired && is_valid_for(&identity_pem, HOST_CERT_RENEW_BEFORE) && identity_pem.ends_with(&authority) {
         return Ok(());
     }
     if validity(&first_certificate(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
@@ -85,10 +82,7 @@ pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Resul
         adopt_ca_certificate(joined, &signer)?;
     }
     let authority = if ca_expired { signer } else { authority };
-    joined
-        .identity
-        .dir
-        .write(HOST_PEM_FILE, &(key + &chain + &authority))?;
+    joined.identity.dir.write(HOST_PEM_FILE, &(key + &chain + &authority))?;
     tracing::info!("this host has a new certificate");
     joined.transport.reload()
 }
@@ -116,10 +110,7 @@ async fn request_certificate(
 
 /// Adopts the CA certificate from the store. If it expires soon, the first member to notice stores a renewed
 /// one. The store is read once, and again only when renewal is due or a mismatch is seen.
-pub(super) async fn sync_ca_certificate(
-    joined: &JoinedHost,
-    is_ca_synced: &mut bool,
-) -> Result<(), ClusterError> {
+pub(super) async fn sync_ca_certificate(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
     let local = joined.identity.dir.ca_certificate()?;
     let is_due = !is_valid_for(&local, CA_CERT_RENEW_BEFORE);

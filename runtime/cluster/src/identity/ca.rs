@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SubjectPublicKeyInfo, date_time_ymd,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    SubjectPublicKeyInfo, date_time_ymd,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -54,14 +54,10 @@ fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
     // A fixed early start date covers certificates signed before a renewal, and keeps a member whose clock is
     // years ahead from locking hosts out.
     params.not_before = date_time_ymd(2000, 1, 1);
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "berth cluster");
+    params.distinguished_name.push(DnType::CommonName, "berth cluster");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-    let certificate = params
-        .self_signed(key)
-        .map_err(|error| certificate_error(&error))?;
+    let certificate = params.self_signed(key).map_err(|error| certificate_error(&error))?;
     Ok(CaKeyPair {
         certificate: certificate.pem(),
         key: key.serialize_pem(),
@@ -88,10 +84,7 @@ impl CaKeyPair {
             let mut params = CertificateParams::new(vec![TLS_SERVER_NAME.to_owned()])?;
             set_validity(&mut params, HOST_CERT_VALIDITY);
             params.distinguished_name.push(DnType::CommonName, host);
-            params.extended_key_usages = vec![
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ];
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
             params.use_authority_key_identifier_extension = true;
             let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
@@ -105,10 +98,7 @@ impl CaKeyPair {
 /// The blocks of a PEM file.
 pub(crate) fn pem_blocks(text: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN ";
-    text.split(BEGIN)
-        .skip(1)
-        .map(|rest| format!("{BEGIN}{rest}"))
-        .collect()
+    text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}")).collect()
 }
 
 /// Whether two certificates are for the same key.
@@ -133,8 +123,7 @@ impl ClusterDir {
     pub(crate) fn ca_key_pair(&self) -> Option<CaKeyPair> {
         let certificate = self.ca_certificate().ok()?;
         let public = public_key(&certificate)?;
-        let fits =
-            |key: &String| KeyPair::from_pem(key).is_ok_and(|key| public.ends_with(key.public_key_raw()));
+        let fits = |key: &String| KeyPair::from_pem(key).is_ok_and(|key| public.ends_with(key.public_key_raw()));
         let key = pem_blocks(&self.read(CA_KEY_FILE).ok()?).into_iter().find(fits)?;
         Some(CaKeyPair { certificate, key })
     }

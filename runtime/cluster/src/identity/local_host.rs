@@ -113,8 +113,7 @@ impl ClusterDir {
         });
         match names {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            names => names
-                .map_err(|error| ClusterError::internal(&format!("reading {}", self.0.display()), &error)),
+            names => names.map_err(|error| ClusterError::internal(&format!("reading {}", self.0.display()), &error)),
         }
     }
 
@@ -188,19 +187,11 @@ impl ClusterDir {
     }
 
     fn replace(&self, path: &Path, text: &str) -> io::Result<()> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
         let new = path.with_extension("new");
         let mut options = File::options();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&new)?;
+        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&new, path)?;
@@ -209,8 +200,7 @@ impl ClusterDir {
 
     /// Deletes the cluster directory. `host.json` goes first, because without it the other files are ignored.
     pub(crate) fn remove(&self) -> Result<(), ClusterError> {
-        let failed =
-            |error: io::Error| ClusterError::internal(&format!("removing {}", self.0.display()), &error);
+        let failed = |error: io::Error| ClusterError::internal(&format!("removing {}", self.0.display()), &error);
         self.remove_file(HOST_CONFIG_FILE)?;
         match fs::remove_dir_all(&self.0) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(error)),
@@ -245,10 +235,7 @@ mod tests {
             ..host
         };
         dir.set_host(&newer).expect("written");
-        assert!(
-            read_host_config(scratch.path()).is_err(),
-            "a newer berth wrote it"
-        );
+        assert!(read_host_config(scratch.path()).is_err(), "a newer berth wrote it");
         dir.remove().expect("removed");
         dir.remove().expect("nothing to remove");
         assert_eq!(read_host_config(scratch.path()), Ok(None));

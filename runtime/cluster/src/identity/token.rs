@@ -36,8 +36,7 @@ impl JoinToken {
 
     /// Parses a pasted token, tolerating line breaks, quotes and a leading command.
     pub(crate) fn parse(text: &str) -> Result<Self, ClusterError> {
-        let bad_request =
-            || ClusterError::bad_request("invalid join token: copy the whole line that berth up prints");
+        let bad_request = || ClusterError::bad_request("invalid join token: copy the whole line that berth up prints");
         let plain: String = text
             .chars()
             .filter(|ch| ch.is_ascii_alphanumeric() || "-_".contains(*ch))
@@ -63,11 +62,7 @@ impl JoinToken {
                 .rsplit_once(':')
                 .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
         };
-        if addresses.is_empty()
-            || !addresses
-                .iter()
-                .all(|address| address.is_empty() || has_port(address))
-        {
+        if addresses.is_empty() || !addresses.iter().all(|address| address.is_empty() || has_port(address)) {
             return Err(ClusterError::bad_request(
                 "the token is incomplete: copy the whole line that berth up prints",
             ));
@@ -75,10 +70,7 @@ impl JoinToken {
         Ok(Self {
             fingerprint: *fingerprint,
             secret,
-            addresses: addresses
-                .into_iter()
-                .filter(|address| !address.is_empty())
-                .collect(),
+            addresses: addresses.into_iter().filter(|address| !address.is_empty()).collect(),
         })
     }
 }

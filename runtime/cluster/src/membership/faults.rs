@@ -16,10 +16,7 @@ use crate::agent::AgentState;
 /// How often a fault is checked again, and a failed report repeated.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn report_faults(
-    agent: Arc<AgentState>,
-    mut promotion: watch::Receiver<Option<FailedPromotion>>,
-) {
+pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::Receiver<Option<FailedPromotion>>) {
     let mut strays = agent.strays.subscribe();
     let key = keys::of("faults", &agent.identity.id);
     let (mut images, mut unreachable) = (

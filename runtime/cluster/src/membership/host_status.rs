@@ -53,8 +53,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
                 inventory: inventory(&agent).await?,
             };
             let is_reported = reported.as_ref().is_some_and(|reported: &HostStatus| {
-                let is_same =
-                    reported.containers == status.containers && reported.inventory == status.inventory;
+                let is_same = reported.containers == status.containers && reported.inventory == status.inventory;
                 // A restored backup has an older status, or none.
                 let is_stored = || {
                     agent
@@ -65,9 +64,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
                         .get(&agent.identity.id)
                         .is_some_and(|stored| stored.time == reported.time)
                 };
-                is_same
-                    && (!is_due
-                        || is_stored() && has_similar_load(reported, &status, meminfo_bytes("MemTotal:")))
+                is_same && (!is_due || is_stored() && has_similar_load(reported, &status, meminfo_bytes("MemTotal:")))
             });
             if !is_reported {
                 let written = store
@@ -120,19 +117,14 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
             .filter(|image| !listed.contains(&image.id)),
     );
     let volumes = engine.volume_names().await?.into_iter();
-    let networks = networks
-        .into_iter()
-        .filter(|network| is_user_network(&network.name));
+    let networks = networks.into_iter().filter(|network| is_user_network(&network.name));
     Ok(Inventory {
         images: images
             .into_iter()
             .take(MAX_LISTED)
             .map(|image| (image.id, image.repo_tags))
             .collect(),
-        volumes: volumes
-            .filter(|name| !is_anonymous(name))
-            .take(MAX_LISTED)
-            .collect(),
+        volumes: volumes.filter(|name| !is_anonymous(name)).take(MAX_LISTED).collect(),
         networks: networks
             .take(MAX_LISTED)
             .map(|network| (network.id, network.name))
@@ -146,9 +138,7 @@ fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>) -> String {
     let text = |status: &HostStatus| {
         let listed = status.containers.iter().filter(|one| placed.contains(&one.id));
         let stored = StoredStatus {
-            placed: listed
-                .map(|one| StoredStatus::short_id(&one.id).to_owned())
-                .collect(),
+            placed: listed.map(|one| StoredStatus::short_id(&one.id).to_owned()).collect(),
             host: status.clone(),
         };
         serde_json::to_string(&stored).unwrap_or_default()
@@ -164,9 +154,7 @@ fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>) -> String {
         container.network_settings.networks.clear();
     }
     if text(&trimmed).len() > MAX_STATUS_BYTES {
-        trimmed
-            .containers
-            .retain(|container| container.state == "running");
+        trimmed.containers.retain(|container| container.state == "running");
     }
     while text(&trimmed).len() > MAX_STATUS_BYTES {
         if trimmed.containers.is_empty() {
@@ -185,12 +173,7 @@ mod tests {
     fn large_status_is_trimmed_to_the_size_limit() {
         let container = |number: usize| ContainerSummary {
             id: format!("{number:064}"),
-            state: if number.is_multiple_of(2) {
-                "running"
-            } else {
-                "exited"
-            }
-            .to_owned(),
+            state: if number.is_multiple_of(2) { "running" } else { "exited" }.to_owned(),
             labels: [("label".to_owned(), "x".repeat(500))].into(),
             ..ContainerSummary::default()
         };

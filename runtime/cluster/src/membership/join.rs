@@ -153,10 +153,7 @@ pub(crate) struct AdmittingHost<'a> {
 }
 
 /// Validates a join request and admits the host.
-pub(crate) async fn admit(
-    host: AdmittingHost<'_>,
-    applicant: AdmissionRequest,
-) -> Result<Admission, ClusterError> {
+pub(crate) async fn admit(host: AdmittingHost<'_>, applicant: AdmissionRequest) -> Result<Admission, ClusterError> {
     check_secret(host.store, &applicant.secret).await?;
     let joining = &applicant.host;
     if joining.format != FORMAT {
@@ -169,11 +166,7 @@ pub(crate) async fn admit(
     check_reachable(host.name, &applicant).await?;
     let certificate = host.ca.sign(&joining.id, &applicant.public_key)?;
     let document = register(&host, joining).await?;
-    tracing::info!(
-        host = document.name,
-        address = document.address,
-        "a host has joined"
-    );
+    tracing::info!(host = document.name, address = document.address, "a host has joined");
     Ok(Admission {
         certificate,
         authority: host.ca.certificate,
@@ -186,24 +179,17 @@ pub(crate) async fn admit(
 /// Registers a host under an unused name. The transaction fails if another host joined concurrently or the
 /// admitting host has left.
 async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<HostDocument, ClusterError> {
-    let failed =
-        |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
+    let failed = |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
         let state = QuorumView::read(host.store).await.map_err(failed)?;
         check_state(&state, host, joining)?;
         // An interrupted join from the same machine may have left a host record with no lease or status.
         let stale = state.hosts.values().find(|old| {
             let was_active = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
-            old.id != joining.id
-                && (&old.address, old.port) == (&joining.address, joining.port)
-                && !was_active
+            old.id != joining.id && (&old.address, old.port) == (&joining.address, joining.port) && !was_active
         });
         let document = HostDocument {
-            name: unique_name(
-                &state,
-                stale.map_or(&joining.id, |stale| &stale.id),
-                &joining.name,
-            ),
+            name: unique_name(&state, stale.map_or(&joining.id, |stale| &stale.id), &joining.name),
             since: now(),
             is_member: false,
             ..joining.clone()
@@ -245,16 +231,9 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
     }
 }
 
-fn check_state(
-    state: &QuorumView,
-    host: &AdmittingHost<'_>,
-    joining: &HostDocument,
-) -> Result<(), ClusterError> {
+fn check_state(state: &QuorumView, host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<(), ClusterError> {
     if !state.hosts.contains_key(host.id) {
-        return Err(ClusterError::unavailable(format!(
-            "{} has left the cluster",
-            host.name
-        )));
+        return Err(ClusterError::unavailable(format!("{} has left the cluster", host.name)));
     }
     if state.is_rotating_ca {
         return Err(ClusterError::unavailable(

@@ -81,18 +81,13 @@ struct Caller {
 impl PeerServer {
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         let permits = Arc::new([Semaphore::new(MAX_CONNECTIONS), Semaphore::new(MAX_CONNECTIONS)]);
-        let mut unidentified = UnauthenticatedConnections::new(
-            MAX_UNAUTHENTICATED_CONNECTIONS / 2,
-            MAX_UNAUTHENTICATED_CONNECTIONS,
-        );
+        let mut unidentified =
+            UnauthenticatedConnections::new(MAX_UNAUTHENTICATED_CONNECTIONS / 2, MAX_UNAUTHENTICATED_CONNECTIONS);
         loop {
             match listener.accept().await {
                 Ok((stream, caller)) => {
-                    let (server, permits, probation) = (
-                        Arc::clone(&self),
-                        Arc::clone(&permits),
-                        unidentified.admit(caller.ip()),
-                    );
+                    let (server, permits, probation) =
+                        (Arc::clone(&self), Arc::clone(&permits), unidentified.admit(caller.ip()));
                     tokio::spawn(async move {
                         if let Err(error) = server.serve_connection(stream, probation, &permits).await {
                             tracing::debug!(%caller, %error, "peer connection failed");
@@ -113,9 +108,7 @@ impl PeerServer {
         let handshake = timeout(HANDSHAKE_TIMEOUT, self.transport.acceptor().accept(stream));
         let stream = handshake.await.map_err(|_| io::ErrorKind::TimedOut)??;
         let (socket, session) = stream.get_ref();
-        let certificate = session
-            .peer_certificates()
-            .and_then(|certificate| certificate.first());
+        let certificate = session.peer_certificates().and_then(|certificate| certificate.first());
         let caller = Caller {
             address: socket.peer_addr()?.ip().to_canonical(),
             host: certificate.and_then(|certificate| {
@@ -135,24 +128,17 @@ impl PeerServer {
         let mut revoked = self.rotation.revoked.subscribe();
         let identifying = async {
             let (stream, caller) = self.handshake(stream).await?;
-            match (
-                PeerService::from_alpn(stream.get_ref().1.alpn_protocol()),
-                &caller.host,
-            ) {
-                (Some(PeerService::Joining), _) => timeout(
-                    JOIN_REQUEST_TIMEOUT,
-                    self.serve_requests(stream, &caller, &revoked),
-                )
-                .await?
-                .map(|()| None),
+            match (PeerService::from_alpn(stream.get_ref().1.alpn_protocol()), &caller.host) {
+                (Some(PeerService::Joining), _) => {
+                    timeout(JOIN_REQUEST_TIMEOUT, self.serve_requests(stream, &caller, &revoked))
+                        .await?
+                        .map(|()| None)
+                }
                 (Some(purpose), Some((host, true))) => Ok(Some((stream, purpose, host.clone()))),
                 _ => Err(not_admitted()),
             }
         };
-        let Some((mut stream, purpose, host)) = probation
-            .run(identifying)
-            .await
-            .ok_or(io::ErrorKind::TimedOut)??
+        let Some((mut stream, purpose, host)) = probation.run(identifying).await.ok_or(io::ErrorKind::TimedOut)??
         else {
             return Ok(());
         };
@@ -337,10 +323,7 @@ fn not_admitted() -> io::Error {
 }
 
 /// Copies in both directions until EOF. A peer that half-closes and then disappears is detected only by TCP keepalive.
-async fn pipe(
-    caller: &mut TlsStream<TcpStream>,
-    mut upstream: impl AsyncRead + AsyncWrite + Unpin,
-) -> io::Result<()> {
+async fn pipe(caller: &mut TlsStream<TcpStream>, mut upstream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     let socket = std::net::TcpStream::from(caller.get_ref().0.as_fd().try_clone_to_owned()?);
     let reset = async {
         loop {
@@ -357,14 +340,11 @@ async fn pipe(
 }
 
 async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ClusterError> {
-    let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES)
-        .collect()
-        .await;
+    let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES).collect().await;
     let body = body
         .map_err(|error| ClusterError::bad_request(error.to_string()))?
         .to_bytes();
-    serde_json::from_slice(&body)
-        .map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
+    serde_json::from_slice(&body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 
 fn json(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {

@@ -172,9 +172,7 @@ impl FailedPromotion {
 }
 
 fn has_failed(view: &View, host: &str) -> bool {
-    view.faults
-        .get(host)
-        .is_some_and(|faults| faults.has_failed_as_member)
+    view.faults.get(host).is_some_and(|faults| faults.has_failed_as_member)
 }
 
 /// Whether this gateway should become a member. The oldest hosts go first; those that failed before all retry

@@ -53,8 +53,8 @@ pub(crate) struct Rotation {
 }
 
 pub(crate) fn key_header(key: &str) -> Result<HeaderValue, ClusterError> {
-    let mut header = HeaderValue::from_str(key)
-        .map_err(|error| ClusterError::internal("reading the host's key", &error))?;
+    let mut header =
+        HeaderValue::from_str(key).map_err(|error| ClusterError::internal("reading the host's key", &error))?;
     header.set_sensitive(true);
     Ok(header)
 }
@@ -104,10 +104,7 @@ impl Rotation {
         }
     }
 
-    fn write_certificates(
-        &self,
-        RotationStep { phase, authority, .. }: &RotationStep,
-    ) -> Result<(), ClusterError> {
+    fn write_certificates(&self, RotationStep { phase, authority, .. }: &RotationStep) -> Result<(), ClusterError> {
         let dir = &self.identity.dir;
         if dir.path(CA_KEY_FILE).exists() {
             // Keep earlier keys for decrypting old backups.
@@ -118,15 +115,10 @@ impl Rotation {
             };
             dir.update_pem_blocks(CA_KEY_FILE, |keys| phase.apply_to(keys, &authority.key))?;
         }
-        dir.update_pem_blocks(CA_CERT_FILE, |trusted| {
-            phase.apply_to(trusted, &authority.certificate)
-        })?;
+        dir.update_pem_blocks(CA_CERT_FILE, |trusted| phase.apply_to(trusted, &authority.certificate))?;
         if *phase == Phase::Switch {
             let (private, public) = new_key()?;
-            dir.write(
-                HOST_PEM_FILE,
-                &(private + &authority.sign(&self.identity.id, &public)?),
-            )?;
+            dir.write(HOST_PEM_FILE, &(private + &authority.sign(&self.identity.id, &public)?))?;
         }
         Ok(())
     }

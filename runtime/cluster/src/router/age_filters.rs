@@ -41,12 +41,7 @@ impl Router {
 
     /// Filters a host's containers by creation time. List entries have one-second precision, so ties are
     /// resolved by inspecting the container.
-    pub(super) async fn filter_by_age(
-        &self,
-        host: &str,
-        rows: Vec<Value>,
-        filters: &[AgeFilter],
-    ) -> Vec<Value> {
+    pub(super) async fn filter_by_age(&self, host: &str, rows: Vec<Value>, filters: &[AgeFilter]) -> Vec<Value> {
         let mut passed = Vec::new();
         'rows: for row in rows {
             for (time, wanted) in filters {

@@ -91,9 +91,8 @@ impl Router {
     /// Fails if the refreshed view shows that the command went to an old container whose name now belongs to another.
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
-        let has_name = |entry: &Container| {
-            entry.observed().is_some() && entry.name() == reference.trim_start_matches('/')
-        };
+        let has_name =
+            |entry: &Container| entry.observed().is_some() && entry.name() == reference.trim_start_matches('/');
         if !view.containers.get(id).is_some_and(has_name) && view.containers.values().any(has_name) {
             return Err(ClusterError::Conflict(format!(
                 "the command went to the container {id}, but {reference} means another one now: repeat it for that one"
@@ -125,11 +124,7 @@ impl Router {
         }
     }
 
-    pub(super) async fn stop(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        reference: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn stop(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (mut host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         if !self.is_placed(&host, &id) {
@@ -143,8 +138,8 @@ impl Router {
                 .engines
                 .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
                 .await?;
-            let has_left = response.status == StatusCode::NOT_FOUND
-                && (deadline.is_some() || self.placed(&id).is_some());
+            let has_left =
+                response.status == StatusCode::NOT_FOUND && (deadline.is_some() || self.placed(&id).is_some());
             // The engine refuses a repeated `kill`.
             let was_stopped = response.status == StatusCode::NOT_MODIFIED
                 || response.status == StatusCode::CONFLICT && status.is_success();
@@ -168,10 +163,7 @@ impl Router {
             }
             self.require_not_replaced(reference, &id)?;
             let is_stopped = |entry: &Container| entry.run_state() != RunState::Running;
-            let attempt = timeout(
-                REPORT_TIMEOUT,
-                self.until_recorded((&host, &id), "stopped", is_stopped),
-            );
+            let attempt = timeout(REPORT_TIMEOUT, self.until_recorded((&host, &id), "stopped", is_stopped));
             match attempt
                 .await
                 .unwrap_or_else(|_| Err(self.unrecorded_error(&host, "stopped")))
@@ -183,10 +175,7 @@ impl Router {
                 Err(_) => sleep(5 * RETRY_INTERVAL).await,
             }
             let moved = self.placed(&id).filter(Container::is_settled);
-            host = moved
-                .as_ref()
-                .and_then(Container::host)
-                .map_or(host, str::to_owned);
+            host = moved.as_ref().and_then(Container::host).map_or(host, str::to_owned);
         }
     }
 
@@ -211,8 +200,7 @@ impl Router {
         done: &str,
     ) -> Result<Route, ClusterError> {
         // Let the engine produce the error for a body that is not a JSON object.
-        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, id), serde_json::from_slice(body))
-        else {
+        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, id), serde_json::from_slice(body)) else {
             return Ok(Route::Forward(host, target));
         };
         let response = self
@@ -220,8 +208,7 @@ impl Router {
             .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported(reference, (&host, id), done, is_reported)
-                .await?;
+            self.until_reported(reference, (&host, id), done, is_reported).await?;
         }
         Ok(respond(&response))
     }
@@ -249,11 +236,7 @@ impl Router {
     }
 
     /// Handles `start` and `restart`. Waits for the store, because only containers recorded as running fail over.
-    pub(super) async fn start(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        reference: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn start(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         let fails_over = self
@@ -298,9 +281,7 @@ impl Router {
                         .zip(entry.observed())
                         .is_some_and(|(inspected, status)| agrees(inspected, status))
                 };
-                if let Ok(result) =
-                    timeout(INSPECT_INTERVAL, self.until_recorded((host, id), done, is_done)).await
-                {
+                if let Ok(result) = timeout(INSPECT_INTERVAL, self.until_recorded((host, id), done, is_done)).await {
                     return result;
                 }
             }
@@ -312,11 +293,7 @@ impl Router {
 
     /// Removes a container. If it is moving or its host is down, it is removed in the store and its host
     /// cleans up later.
-    pub(super) async fn remove(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        reference: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn remove(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         // A stale view could resolve the name to the wrong container, or to none, which `rm -f` treats as success.
         let here = self.engines.local().container(reference).await.ok().flatten();
         let here = here.filter(|here| !is_short_id(reference) || here.name == format!("/{reference}"));
@@ -330,8 +307,7 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
-        let is_host_down =
-            host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
+        let is_host_down = host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
         let is_moving = self
             .placed(&id)
             .is_some_and(|entry| entry.state() != ContainerState::Settled);
@@ -398,8 +374,7 @@ impl Router {
         let has_moved = container.host() != Some(host);
         if has_moved && !head.flag("force") {
             return Err(ClusterError::Conflict(
-                "the container has moved to another host, and was not removed there: repeat the command"
-                    .to_owned(),
+                "the container has moved to another host, and was not removed there: repeat the command".to_owned(),
             ));
         }
         if !self.remove_from_store(id, head.flag("v")).await {

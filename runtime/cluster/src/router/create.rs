@@ -37,11 +37,7 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
 const MAX_SKIPPED_HOSTS: usize = 3;
 
 impl Router {
-    pub(super) async fn create(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        body: &[u8],
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn create(self: &Arc<Self>, head: &RequestHead, body: &[u8]) -> Result<Route, ClusterError> {
         // Let the local engine reject the request, because clients match on its message, e.g. to pull a missing image.
         let local_error = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         let Ok(body @ Value::Object(_)) = serde_json::from_slice::<Value>(body) else {
@@ -99,17 +95,13 @@ impl Router {
 
     /// Schedules and creates the container; returns its ID, host and warnings. If the chosen host is
     /// unreachable from here, reports that and reschedules, since the client's next request must reach it.
-    async fn schedule_container(
-        &self,
-        request: &Request,
-    ) -> Result<(String, String, Vec<String>), ClusterError> {
+    async fn schedule_container(&self, request: &Request) -> Result<(String, String, Vec<String>), ClusterError> {
         let mut avoided = BTreeSet::new();
         loop {
             let id = random_id()? + &random_id()?;
             self.submit(&id, request).await?;
             let (host, warnings) = self.until_created(&id).await?;
-            let may_move =
-                request.pins.is_empty() && avoided.len() < MAX_SKIPPED_HOSTS && avoided.insert(host.clone());
+            let may_move = request.pins.is_empty() && avoided.len() < MAX_SKIPPED_HOSTS && avoided.insert(host.clone());
             if !may_move || self.engines.connect(&host).await.is_ok() {
                 return Ok((id, host, warnings));
             }
@@ -150,9 +142,7 @@ impl Router {
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
-                .wait_for_view(CREATE_TIMEOUT, |view| {
-                    view.containers.contains_key(&id).then_some(())
-                })
+                .wait_for_view(CREATE_TIMEOUT, |view| view.containers.contains_key(&id).then_some(()))
                 .await
                 .is_some()
             {
@@ -167,13 +157,7 @@ impl Router {
         let mut probes = tokio::task::JoinSet::new();
         for member in self.hosts().into_iter().filter(|host| host.is_member) {
             let engines = Arc::clone(&self.engines);
-            probes.spawn(async move {
-                engines
-                    .connect(&member.id)
-                    .await
-                    .is_err()
-                    .then(|| member.name.clone())
-            });
+            probes.spawn(async move { engines.connect(&member.id).await.is_err().then(|| member.name.clone()) });
         }
         let mut missing: Vec<String> = probes.join_all().await.into_iter().flatten().collect();
         missing.sort();
@@ -192,8 +176,7 @@ impl Router {
         let mut was_seen = false;
         let mut outcome = |view: &View| {
             if let Some(rejection) = view.rejections.get(id) {
-                let status =
-                    StatusCode::from_u16(rejection.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+                let status = StatusCode::from_u16(rejection.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
                 return Some(Err(ClusterError::Upstream(status, rejection.message.clone())));
             }
             let Some(container) = view.containers.get(id) else {

@@ -29,8 +29,7 @@ impl Router {
     /// taken too.
     pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [HostContainers<'_>]) {
         let (holders, mut ambiguous) = (ids_by_name(view), Vec::new());
-        for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id)
-        {
+        for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id) {
             for row in rows {
                 let id = row["Id"].as_str().unwrap_or_default();
                 let name = row["Names"][0].as_str().unwrap_or_default();

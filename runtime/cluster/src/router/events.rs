@@ -31,11 +31,7 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
     /// Streams events until all hosts' streams end, which happens only if the client passed `until`.
-    pub(super) async fn events(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        client: &mut UnixStream,
-    ) -> io::Result<()> {
+    pub(super) async fn events(self: &Arc<Self>, head: &RequestHead, client: &mut UnixStream) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         // Dropping the set closes the streams.
         let mut streams = JoinSet::new();
@@ -66,8 +62,8 @@ impl Router {
             }
         }
         streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
-        let begin = self.response_headers(http::StatusCode::OK)
-            + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
+        let begin =
+            self.response_headers(http::StatusCode::OK) + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
         let disconnected = super::forward::disconnected(client)?;
         let sending = async {
@@ -92,11 +88,7 @@ impl Router {
         let start = UNIX_EPOCH.elapsed().unwrap_or_default();
         loop {
             let is_first = followed.is_empty();
-            for host in self
-                .hosts()
-                .into_iter()
-                .filter(|host| followed.insert(host.id.clone()))
-            {
+            for host in self.hosts().into_iter().filter(|host| followed.insert(host.id.clone())) {
                 // A host discovered late must replay the events since the start. A rejoined host has a new ID
                 // and resumes by name.
                 let since = Arc::clone(
@@ -133,10 +125,7 @@ impl Router {
             let lease = self.store.view.borrow().leases.get(&host.id).cloned();
             // A connection to a host that lost power just hangs, so detect the restart by its new lease value.
             let restarted = self.store.wait_for_view(Duration::MAX, |view| {
-                let is_new = view
-                    .leases
-                    .get(&host.id)
-                    .is_some_and(|now| Some(now) != lease.as_ref());
+                let is_new = view.leases.get(&host.id).is_some_and(|now| Some(now) != lease.as_ref());
                 let has_left = host.id != self.identity.id && !view.hosts.contains_key(&host.id);
                 (is_new || has_left).then_some(())
             });

@@ -19,11 +19,7 @@ pub(crate) fn parse(text: &str) -> Option<BTreeMap<String, Vec<String>>> {
         Value::Array(list) => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
     };
-    Some(
-        read.into_iter()
-            .map(|(kind, value)| (kind, values(value)))
-            .collect(),
-    )
+    Some(read.into_iter().map(|(kind, value)| (kind, values(value))).collect())
 }
 
 /// Whether a list entry matches the filters. Without `all`, only running containers match.
@@ -49,8 +45,7 @@ fn matches_one(row: &Value, kind: &str, wanted: &str) -> bool {
         list("Ports").any(|port| is_wanted(port) && port["Type"] == protocol)
     };
     let is_id = |id: &Value| {
-        let [id, prefix] =
-            [id.as_str().unwrap_or_default(), wanted].map(|id| id.trim_start_matches("sha256:"));
+        let [id, prefix] = [id.as_str().unwrap_or_default(), wanted].map(|id| id.trim_start_matches("sha256:"));
         prefix.len() >= UNIQUE_DIGITS && id.starts_with(prefix)
     };
     match kind {
@@ -58,23 +53,17 @@ fn matches_one(row: &Value, kind: &str, wanted: &str) -> bool {
             Some((name, value)) => row["Labels"][name] == value,
             None => row["Labels"][wanted].is_string(),
         },
-        "name" => RegexBuilder::new(wanted)
-            .unicode(false)
-            .build()
-            .is_ok_and(|pattern| {
-                let names = list("Names").filter_map(Value::as_str);
-                let mut names = names.flat_map(|name| [name, name.trim_start_matches('/')]);
-                names.any(|name| pattern.is_match(name.as_bytes()))
-            }),
+        "name" => RegexBuilder::new(wanted).unicode(false).build().is_ok_and(|pattern| {
+            let names = list("Names").filter_map(Value::as_str);
+            let mut names = names.flat_map(|name| [name, name.trim_start_matches('/')]);
+            names.any(|name| pattern.is_match(name.as_bytes()))
+        }),
         "id" => !wanted.is_empty() && text("Id").starts_with(wanted),
         "status" => text("State") == wanted,
         "ancestor" => is_id(&row["ImageID"]) || familiar_name(text("Image")) == familiar_name(wanted),
         "volume" => list("Mounts").any(|mount| mount["Name"] == wanted || mount["Destination"] == wanted),
         "network" => {
-            let mut networks = row["NetworkSettings"]["Networks"]
-                .as_object()
-                .into_iter()
-                .flatten();
+            let mut networks = row["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
             networks.any(|(name, endpoint)| name == wanted || is_id(&endpoint["NetworkID"]))
         }
         "publish" => has_port("PublicPort"),

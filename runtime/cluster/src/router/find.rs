@@ -21,17 +21,10 @@ const MAX_EXECS: usize = 10_000;
 const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether `reference` matches a container by name, `NAME.HOST`, ID or a sufficiently long ID prefix.
-fn matches_reference<'a>(
-    id: &str,
-    names: impl IntoIterator<Item = &'a str>,
-    host: &str,
-    reference: &str,
-) -> bool {
+fn matches_reference<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, host: &str, reference: &str) -> bool {
     let reference = reference.trim_start_matches('/');
     let mut names = names.into_iter().map(|name| name.trim_start_matches('/'));
-    let of_host = reference
-        .strip_suffix(host)
-        .and_then(|name| name.strip_suffix('.'));
+    let of_host = reference.strip_suffix(host).and_then(|name| name.strip_suffix('.'));
     !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
         || reference.len() >= UNIQUE_DIGITS && id.starts_with(reference)
 }
@@ -41,17 +34,13 @@ fn matches_reference<'a>(
 pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
     let is_elsewhere = |entry: &Container| entry.is_settled() && entry.host() != Some(host);
     is_reported_stray(view, host, id)
-        || view.containers.get(id).is_some_and(is_elsewhere)
-            && view.eviction(host, id).is_none()
-            && view.is_ready(host)
+        || view.containers.get(id).is_some_and(is_elsewhere) && view.eviction(host, id).is_none() && view.is_ready(host)
 }
 
 /// Whether the host itself reported the container as a stray. This stays valid while the host is down or the
 /// replacement is moving.
 pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
-    view.faults
-        .get(host)
-        .is_some_and(|faults| faults.strays.contains(id))
+    view.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
         && view
             .containers
             .get(id)
@@ -103,9 +92,8 @@ fn choose_container(
     };
     let has_moved = holders.iter().any(|(_, id)| id == old);
     let is_preexisting = |(host, id): &(String, String)| {
-        view.listed_on(host).any(|entry| {
-            entry.id == *id && matches_reference(id, entry.names.iter().map(String::as_str), "", name)
-        })
+        view.listed_on(host)
+            .any(|entry| entry.id == *id && matches_reference(id, entry.names.iter().map(String::as_str), "", name))
     };
     holders
         .into_iter()
@@ -115,10 +103,7 @@ fn choose_container(
 
 impl Router {
     /// The host of a container, and its id.
-    pub(super) async fn find_container(
-        self: &Arc<Self>,
-        reference: &str,
-    ) -> Result<(String, String), ClusterError> {
+    pub(super) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let found = self.find_exact(reference).await;
         if is_short_id(reference)
             && found.as_ref().is_err_and(|error| error.status() == 404)
@@ -134,26 +119,17 @@ impl Router {
     async fn find_exact(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
-            let document = response
-                .json::<Value>()
-                .ok()
-                .filter(|_| response.status.is_success())?;
+            let document = response.json::<Value>().ok().filter(|_| response.status.is_success())?;
             let is_exact = !is_short_id(reference) || document["Name"] == format!("/{reference}");
             document["Id"].as_str().filter(|_| is_exact).map(str::to_owned)
         };
-        let own = self
-            .engines
-            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
-            .await?;
+        let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await?;
         let here = id_of(&own);
         if here.is_none() {
             self.store.until_synced().await;
         }
         let view = self.store.snapshot();
-        if let Some(id) = here
-            .as_ref()
-            .filter(|id| !self.agent.records.is_superseded(&view, id))
-        {
+        if let Some(id) = here.as_ref().filter(|id| !self.agent.records.is_superseded(&view, id)) {
             return Ok((self.identity.id.clone(), id.clone()));
         }
         let missing = match self.find_in_view(&view, reference, here.as_ref()).await {
@@ -162,8 +138,7 @@ impl Router {
             None => None,
         };
         let responses = self.query_other_hosts(&target).await.into_iter();
-        let holders =
-            responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
+        let holders = responses.filter_map(|(host, response)| Some((host.id.clone(), id_of(&response.ok()?)?)));
         let mut holders: Vec<_> = holders.collect();
         if holders.is_empty() {
             holders.extend(self.query_named_host(&view, reference).await);
@@ -229,9 +204,8 @@ impl Router {
             .containers
             .get(&inspected.id)
             .is_some_and(|entry| entry.active_host() != Some(host));
-        (inspected.name == format!("/{name}")
-            && (!is_elsewhere || is_reported_stray(view, host, &inspected.id)))
-        .then(|| (host.clone(), inspected.id))
+        (inspected.name == format!("/{name}") && (!is_elsewhere || is_reported_stray(view, host, &inspected.id)))
+            .then(|| (host.clone(), inspected.id))
     }
 
     async fn verify_name(&self, view: &View, (host, id): (&str, &str), reference: &str) -> NameCheck {
@@ -256,9 +230,9 @@ impl Router {
     /// The host of a cluster container. Waits briefly if the container is moving.
     async fn host_of(&self, id: &str) -> Option<String> {
         let has_arrived = |view: &View| {
-            view.containers.get(id).is_none_or(|entry| {
-                entry.is_settled() || entry.host().is_some_and(|host| !view.is_ready(host))
-            })
+            view.containers
+                .get(id)
+                .is_none_or(|entry| entry.is_settled() || entry.host().is_some_and(|host| !view.is_ready(host)))
         };
         self.store
             .wait_for_view(MOVE_WAIT_TIMEOUT, |view| has_arrived(view).then_some(()))
@@ -278,21 +252,15 @@ impl Router {
         let found = others
             .flat_map(|host| view.listed_on(&host.id).map(move |container| (host, container)))
             .filter(|(host, entry)| {
-                matches_reference(
-                    &entry.id,
-                    entry.names.iter().map(String::as_str),
-                    &host.name,
-                    reference,
-                ) && predicate(entry)
+                matches_reference(&entry.id, entry.names.iter().map(String::as_str), &host.name, reference)
+                    && predicate(entry)
             })
             .filter(|(host, entry)| {
                 // Reports may be stale, so a stray container matches only as `NAME.HOST`.
-                let is_stray =
-                    reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
+                let is_stray = reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
                 is_stray
                     || is_reported_stray(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
-                    || !view.containers.contains_key(&entry.id)
-                        && view.eviction(&host.id, &entry.id).is_none()
+                    || !view.containers.contains_key(&entry.id) && view.eviction(&host.id, &entry.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
         Some((host.id.clone(), container.id.clone()))
@@ -301,11 +269,8 @@ impl Router {
     /// The first other host that responds with success.
     pub(super) async fn find_other_host(self: &Arc<Self>, target: &str) -> Option<String> {
         let mut responses = self.query_other_hosts(target).await.into_iter();
-        let found = responses.find(|(_, response)| {
-            response
-                .as_ref()
-                .is_ok_and(|response| response.status.is_success())
-        });
+        let found =
+            responses.find(|(_, response)| response.as_ref().is_ok_and(|response| response.status.is_success()));
         found.map(|(host, _)| host.id.clone())
     }
 
@@ -321,10 +286,7 @@ impl Router {
             return Ok(host);
         }
         let target = format!("/exec/{}/json", encode(id));
-        let own = self
-            .engines
-            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
-            .await?;
+        let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await?;
         let host = if own.status.is_success() {
             Some(self.identity.id.clone())
         } else {
@@ -345,10 +307,7 @@ impl Router {
     /// Finds a host with a network of this name, preferring the local host.
     pub(super) async fn find_network(self: &Arc<Self>, name: &str) -> String {
         let target = format!("/networks/{}", encode(name));
-        let own = self
-            .engines
-            .get(&self.identity.id, &target, RESPONSE_TIMEOUT)
-            .await;
+        let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await;
         if own.is_ok_and(|own| own.status.is_success()) {
             return self.identity.id.clone();
         }

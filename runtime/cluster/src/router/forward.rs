@@ -61,10 +61,7 @@ pub(super) async fn exchange(
     target: &str,
 ) -> io::Result<bool> {
     engine.write_all(&request.with_target(target)).await?;
-    let (disconnected, mut engine) = (
-        disconnected(client)?,
-        BufReader::with_capacity(BUFFER_BYTES, engine),
-    );
+    let (disconnected, mut engine) = (disconnected(client)?, BufReader::with_capacity(BUFFER_BYTES, engine));
     let response = async {
         let head = read_headers(&mut engine).await?;
         let lines = || head.split_inclusive(|byte| *byte == b'\n');
@@ -86,8 +83,7 @@ pub(super) async fn exchange(
             .or_else(|| header("content-length:")?.parse::<usize>().ok());
         let is_chunked = length.is_none() && header("transfer-encoding:").is_some();
         let is_delimited = is_chunked || length.is_some();
-        let kept =
-            lines().filter(|line| !(is_delimited && line.to_ascii_lowercase().starts_with(b"connection:")));
+        let kept = lines().filter(|line| !(is_delimited && line.to_ascii_lowercase().starts_with(b"connection:")));
         client.write_all(&kept.collect::<Vec<_>>().concat()).await?;
         // EOF does not prove that the response is complete: the engine may have died midway.
         let (mut count, mut tail) = (0, Vec::new());
@@ -119,10 +115,7 @@ async fn read_headers(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Res
 
 /// Forwards an upgrade response, holding the stream back until the client has read the headers: docker-py
 /// reads ahead and drops output that arrives with them. The engine's own such wait only covers this proxy.
-async fn forward_upgrade_response(
-    engine: impl AsyncRead + Unpin,
-    mut client: WriteHalf<'_>,
-) -> io::Result<()> {
+async fn forward_upgrade_response(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
     let head = read_headers(&mut engine).await?;
     client.write_all(&head).await?;

@@ -23,11 +23,7 @@ fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
 
 /// The normalized repository name, without the tag.
 fn repository(name: &str) -> String {
-    familiar_name(name)
-        .rsplit_once(':')
-        .unwrap_or_default()
-        .0
-        .to_owned()
+    familiar_name(name).rsplit_once(':').unwrap_or_default().0.to_owned()
 }
 
 impl Router {
@@ -46,11 +42,7 @@ impl Router {
     }
 
     /// Removes an image from all hosts, since the scheduler copies images without the client's knowledge.
-    pub(super) async fn remove_image(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        image: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn remove_image(self: &Arc<Self>, head: &RequestHead, image: &str) -> Result<Route, ClusterError> {
         let (image, target) = self.image_target(head, image).await?;
         let view = self.store.snapshot();
         let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
@@ -106,14 +98,8 @@ impl Router {
         for id in removed.iter().filter_map(|item| item["Deleted"].as_str()) {
             self.remove_untagged_copies(id).await;
         }
-        for id in holders
-            .iter()
-            .map(|(_, image)| &image.id)
-            .collect::<BTreeSet<_>>()
-        {
-            if removed.iter().any(|item| item["Deleted"] == **id)
-                && self.exists_on_any_host(id, is_selected).await
-            {
+        for id in holders.iter().map(|(_, image)| &image.id).collect::<BTreeSet<_>>() {
+            if removed.iter().any(|item| item["Deleted"] == **id) && self.exists_on_any_host(id, is_selected).await {
                 removed.retain(|item| item["Deleted"] != **id);
             }
         }
@@ -134,10 +120,7 @@ impl Router {
     /// Engines keep those in use.
     async fn remove_untagged_copies(&self, id: &str) {
         let view = self.store.snapshot();
-        let mut requests = view
-            .containers
-            .values()
-            .filter_map(|entry| entry.request.as_ref());
+        let mut requests = view.containers.values().filter_map(|entry| entry.request.as_ref());
         if requests.any(|request| request.image.id == id) {
             return;
         }
@@ -159,11 +142,7 @@ impl Router {
     }
 
     /// Handles `docker push`. The tag is a query parameter; without it, all tags of the repository are pushed.
-    pub(super) async fn push_image(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        name: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn push_image(self: &Arc<Self>, head: &RequestHead, name: &str) -> Result<Route, ClusterError> {
         let mut names = BTreeSet::new();
         if let Some(tag) = head.parameter("tag").filter(|tag| !tag.is_empty()) {
             names.insert(format!("{}:{tag}", repository(name)));
@@ -293,9 +272,7 @@ impl Router {
             .iter()
             .max_by_key(|(_, image)| last_tag_time(image))
             .map(|(_, image)| image.id.clone());
-        Ok(images
-            .into_iter()
-            .find(|(_, image)| Some(&image.id) == latest.as_ref()))
+        Ok(images.into_iter().find(|(_, image)| Some(&image.id) == latest.as_ref()))
     }
 
     /// The host that has an image; this one if none has it.

@@ -32,8 +32,7 @@ fn filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
 fn take_host_filters(filters: &mut BTreeMap<String, Vec<String>>) -> impl Fn(&HostDocument) -> bool + use<> {
     let nodes = filters.remove("node").unwrap_or_default();
     let labels = filters.remove("label").unwrap_or_default().into_iter();
-    let (own, others): (Vec<_>, Vec<_>) =
-        labels.partition(|label| label.split('=').next() == Some(merge::HOST_LABEL));
+    let (own, others): (Vec<_>, Vec<_>) = labels.partition(|label| label.split('=').next() == Some(merge::HOST_LABEL));
     if !others.is_empty() {
         filters.insert("label".to_owned(), others);
     }
@@ -62,9 +61,10 @@ fn row_of(id: &str, entry: &Container, status: &str) -> Option<Value> {
 /// List entries for containers that `host` has taken over but not created yet. Their names are still reserved.
 fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
     let rows = view.containers.iter().filter_map(|(id, entry)| {
-        entry.report.as_ref().filter(|report| {
-            !report.is_created && report.observed.is_some() && report.placement.host == host
-        })?;
+        entry
+            .report
+            .as_ref()
+            .filter(|report| !report.is_created && report.observed.is_some() && report.placement.host == host)?;
         let waits = entry.plan.as_ref().map_or("", |plan| &plan.waits);
         let status = if waits.is_empty() {
             "Moving".to_owned()
@@ -103,10 +103,7 @@ fn last_reported(view: &View, host: &str) -> Vec<Value> {
 fn local_error(responses: &Responses) -> Option<Route> {
     match responses.first() {
         Some((_, Ok(response))) if response.status.is_success() => None,
-        Some((_, Ok(response))) => Some(Route::Respond(
-            response.status,
-            response.json().unwrap_or_default(),
-        )),
+        Some((_, Ok(response))) => Some(Route::Respond(response.status, response.json().unwrap_or_default())),
         Some((_, Err(error))) => Some(Route::Respond(
             StatusCode::SERVICE_UNAVAILABLE,
             json!({ "message": error.to_string() }),
@@ -161,8 +158,7 @@ impl Router {
             rows.retain(|row| {
                 let id = row["Id"].as_str().unwrap_or_default();
                 // Do not mistake a move that finished during this request for a stray container.
-                let is_stray =
-                    response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
+                let is_stray = response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
                 is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
             });
             for row in uncreated_rows(&view, &host.id) {
@@ -178,12 +174,7 @@ impl Router {
     }
 
     /// The last reported containers of a host that does not respond. Their state is unknown.
-    fn last_known(
-        &self,
-        host: &HostDocument,
-        all: bool,
-        filters: &BTreeMap<String, Vec<String>>,
-    ) -> Vec<Value> {
+    fn last_known(&self, host: &HostDocument, all: bool, filters: &BTreeMap<String, Vec<String>>) -> Vec<Value> {
         let view = self.store.snapshot();
         let silence = self.engines.unreachable_message(host);
         let mut rows = last_reported(&view, &host.id);
@@ -199,11 +190,7 @@ impl Router {
     }
 
     /// Inspects a container and adds the `Node` field, as in classic Swarm.
-    pub(super) async fn inspect(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        reference: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn inspect(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (id, container) = self.find_container(reference).await?;
         let response = self
             .engines
@@ -232,16 +219,11 @@ impl Router {
         let read: Vec<(&HostDocument, Result<Value, String>)> = responses
             .iter()
             .map(|(host, response)| {
-                let info = response
-                    .as_ref()
-                    .map_err(|_| self.engines.unreachable_message(host));
+                let info = response.as_ref().map_err(|_| self.engines.unreachable_message(host));
                 (&**host, info.map(|info| info.json::<Value>().unwrap_or_default()))
             })
             .collect();
-        let mut sum = read
-            .iter()
-            .find_map(|(_, info)| info.clone().ok())
-            .unwrap_or_default();
+        let mut sum = read.iter().find_map(|(_, info)| info.clone().ok()).unwrap_or_default();
         for field in [
             "Containers",
             "ContainersRunning",
@@ -251,9 +233,7 @@ impl Router {
             "NCPU",
             "MemTotal",
         ] {
-            let values = read
-                .iter()
-                .filter_map(|(_, info)| info.as_ref().ok()?[field].as_i64());
+            let values = read.iter().filter_map(|(_, info)| info.as_ref().ok()?[field].as_i64());
             sum[field] = json!(values.sum::<i64>());
         }
         let hosts: Vec<_> = read
@@ -287,15 +267,10 @@ impl Router {
         if filters(head).contains_key("dangling") {
             // A prefetched image is untagged on its host. Do not list it as dangling, because `rmi` by ID
             // would remove the tagged one too.
-            let has_tag = |image: &Value| {
-                image["RepoTags"][0]
-                    .as_str()
-                    .is_some_and(|tag| !tag.starts_with('<'))
-            };
+            let has_tag = |image: &Value| image["RepoTags"][0].as_str().is_some_and(|tag| !tag.starts_with('<'));
             let responses = self.query_all_hosts("/images/json").await;
             let all = responses.iter().flat_map(|(_, response)| response).flat_map(rows);
-            let mut tagged: HashSet<Value> =
-                all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
+            let mut tagged: HashSet<Value> = all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
             let view = self.store.snapshot();
             let silent = responses.iter().filter(|(_, response)| response.is_err());
             let reported = silent.filter_map(|(host, _)| view.status.get(&host.id));
@@ -342,9 +317,7 @@ impl Router {
                         others.retain(|volume| !own.contains(volume["Name"].as_str().unwrap_or_default()));
                     }
                 }
-                Route::json(
-                    &json!({ "Volumes": merge::dedup_by_field(volumes, "Mountpoint"), "Warnings": null }),
-                )
+                Route::json(&json!({ "Volumes": merge::dedup_by_field(volumes, "Mountpoint"), "Warnings": null }))
             }
             Err(error) => Ok(error),
         }
@@ -356,9 +329,7 @@ impl Router {
         if let Some(error) = local_error(&responses) {
             return Ok(error);
         }
-        let documents = responses
-            .iter()
-            .filter_map(|(_, response)| response.as_ref().ok());
+        let documents = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
         let documents = documents.filter_map(|response| response.json().ok());
         Route::json(&merge::sum(documents.collect()))
     }
@@ -378,9 +349,6 @@ impl Router {
         };
         let others = json!(filters).to_string();
         let others = if filters.is_empty() { "" } else { &others };
-        Ok(Route::Forward(
-            host.id.clone(),
-            head.with_parameter("filters", others),
-        ))
+        Ok(Route::Forward(host.id.clone(), head.with_parameter("filters", others)))
     }
 }

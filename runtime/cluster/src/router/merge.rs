@@ -18,11 +18,7 @@ pub(super) struct HostContainers<'a> {
 
 /// Merges container lists, newest first. The first list is the local host's. On a name clash the local
 /// container keeps the name, else the cluster-managed one, else the oldest; the others become `NAME.HOST`.
-pub(super) fn containers(
-    mut lists: Vec<HostContainers<'_>>,
-    view: &View,
-    limit: Option<usize>,
-) -> Vec<Value> {
+pub(super) fn containers(mut lists: Vec<HostContainers<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
         names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
@@ -69,11 +65,7 @@ pub(super) fn containers(
 }
 
 fn names_of(row: &Value) -> impl Iterator<Item = &str> {
-    row["Names"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// Adds the host name to a list entry: as a label, and in the status text before any trailing parentheses.
@@ -126,8 +118,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
 pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
     let mut seen = HashSet::new();
     let all = lists.into_iter().flatten();
-    all.filter(|document| seen.insert(document[by].to_string()))
-        .collect()
+    all.filter(|document| seen.insert(document[by].to_string())).collect()
 }
 
 /// Merges image lists by ID and combines their tags, since a prefetched copy has none.
@@ -333,11 +324,7 @@ mod tests {
     #[test]
     fn system_status_lists_unreachable_hosts() {
         let (a, info) = (host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
-        let lines = system_status(
-            &View::default(),
-            &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))],
-        )
-        .to_string();
+        let lines = system_status(&View::default(), &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))]).to_string();
         assert!(
             lines.contains(r#"["Nodes","2"]"#) && lines.contains(r#"["  └ Error","silent"]"#),
             "{lines}"

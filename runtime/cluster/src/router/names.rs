@@ -43,49 +43,36 @@ fn find_by_name<'a>(view: &'a View, name: &str) -> Option<(&'a String, &'a berth
 impl Router {
     /// Rejects a name used by any container but `except`. Confirms with that container's host, since it may
     /// have just been removed.
-    pub(super) async fn check_name(
-        self: &Arc<Self>,
-        name: &str,
-        except: Option<&str>,
-    ) -> Result<(), ClusterError> {
+    pub(super) async fn check_name(self: &Arc<Self>, name: &str, except: Option<&str>) -> Result<(), ClusterError> {
         if name.is_empty() {
             return Ok(());
         }
         let view = self.store.snapshot();
         let placed_holder = find_by_name(&view, name);
-        if let Some((id, _)) =
-            placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != except)
-        {
+        if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != except) {
             return Err(conflict(name, id));
         }
         let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
         let reported = self.find_in_reports(name, |one| {
-            one.names
-                .iter()
-                .any(|known| known.strip_prefix('/') == Some(name))
+            one.names.iter().any(|known| known.strip_prefix('/') == Some(name))
         });
         let own = (self.identity.id.clone(), String::new());
         for (host, id) in [own].into_iter().chain(known).chain(reported) {
             let response = self
                 .engines
-                .get(
-                    &host,
-                    &format!("/containers/{}/json", encode(name)),
-                    RESPONSE_TIMEOUT,
-                )
+                .get(&host, &format!("/containers/{}/json", encode(name)), RESPONSE_TIMEOUT)
                 .await;
             let holder = match response {
                 Ok(response) => {
                     let found: Value = response.json().unwrap_or_default();
-                    let has_it =
-                        found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
+                    let has_it = found["Name"].as_str().and_then(|known| known.strip_prefix('/')) == Some(name);
                     found["Id"].as_str().filter(|_| has_it).map(str::to_owned)
                 }
                 Err(error) if host == self.identity.id => return Err(error),
                 Err(_) => Some(id),
             };
-            if let Some(holder) = holder
-                .filter(|holder| Some(holder.as_str()) != except && view.eviction(&host, holder).is_none())
+            if let Some(holder) =
+                holder.filter(|holder| Some(holder.as_str()) != except && view.eviction(&host, holder).is_none())
             {
                 return Err(conflict(name, &holder));
             }
@@ -99,20 +86,12 @@ impl Router {
         Ok(())
     }
 
-    pub(super) async fn rename(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        reference: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn rename(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let name = head.parameter("name").unwrap_or_default();
         let name = name.strip_prefix('/').unwrap_or(&name);
         let target = head.with_segment(1, &id);
-        if name.is_empty()
-            || !name
-                .chars()
-                .all(|ch| ch.is_ascii_alphanumeric() || "_.-".contains(ch))
-        {
+        if name.is_empty() || !name.chars().all(|ch| ch.is_ascii_alphanumeric() || "_.-".contains(ch)) {
             // Let the engine produce the error for an invalid name.
             return Ok(Route::Forward(host, target));
         }
@@ -168,9 +147,7 @@ impl Router {
                     .await;
                 Ok(())
             }
-            Err(error) if error.store_code() == Some(KEY_EXISTS) => {
-                Err(conflict(name, "that is being renamed"))
-            }
+            Err(error) if error.store_code() == Some(KEY_EXISTS) => Err(conflict(name, "that is being renamed")),
             // `.` and `..` are invalid both as keys and as container names.
             Err(error) if error.is_store_refusal() => Ok(()),
             Err(error) => Err(ClusterError::unavailable(format!(

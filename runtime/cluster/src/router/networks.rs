@@ -103,10 +103,7 @@ impl Router {
         host: &str,
         network: &Value,
     ) -> Option<(String, Value)> {
-        let (project, name) = (
-            network["Labels"][COMPOSE_PROJECT].as_str()?,
-            network["Name"].as_str()?,
-        );
+        let (project, name) = (network["Labels"][COMPOSE_PROJECT].as_str()?, network["Name"].as_str()?);
         let view = self.store.snapshot();
         let has_duplicate = |other: &String| {
             let mut networks = view
@@ -151,9 +148,7 @@ impl Router {
         if self.engines.local().network(name).await?.is_none() {
             self.require_majority("network", name).await?;
         }
-        let holders = self
-            .locate_object(&format!("/networks/{}", encode(name)), has)
-            .await?;
+        let holders = self.locate_object(&format!("/networks/{}", encode(name)), has).await?;
         // A network keeps its id in a move, and the old host may still have its copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {
@@ -188,10 +183,7 @@ impl Router {
                 view.host_name(&host)
             ))),
             Some((host, _)) => Ok(Route::Forward(host, head.target.clone())),
-            None => Ok(Route::Forward(
-                self.identity.id.clone(),
-                head.with_segment(1, name),
-            )),
+            None => Ok(Route::Forward(self.identity.id.clone(), head.with_segment(1, name))),
         }
     }
 }

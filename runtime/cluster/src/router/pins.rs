@@ -42,9 +42,7 @@ impl Router {
         if response.status.is_success() {
             return Ok(vec![(own.clone(), response.json().unwrap_or_default())]);
         }
-        Ok(self
-            .locate_on_other_hosts(&self.store.snapshot(), target, has)
-            .await)
+        Ok(self.locate_on_other_hosts(&self.store.snapshot(), target, has).await)
     }
 
     /// The other hosts that have an object; those that respond come first.
@@ -56,11 +54,7 @@ impl Router {
     ) -> ObjectLocations {
         let own = &self.identity.id;
         let responses = self
-            .query_hosts(
-                target,
-                |host| host != own && !view.is_lost(host),
-                RESPONSE_TIMEOUT,
-            )
+            .query_hosts(target, |host| host != own && !view.is_lost(host), RESPONSE_TIMEOUT)
             .await;
         let mut holders = ObjectLocations::new();
         for host in view.hosts.keys().filter(|host| *host != own) {
@@ -79,10 +73,7 @@ impl Router {
     }
 
     /// Resolves an image name to the image and a host that has it; `None` if no reachable host does.
-    pub(super) async fn pin_image(
-        self: &Arc<Self>,
-        name: &str,
-    ) -> Result<Option<(Image, String)>, ClusterError> {
+    pub(super) async fn pin_image(self: &Arc<Self>, name: &str) -> Result<Option<(Image, String)>, ClusterError> {
         Ok(self.current_image(name).await?.map(|(host, image)| {
             let is_id = image
                 .id
@@ -154,10 +145,7 @@ impl Router {
         if let Some(description) = host_path(config) {
             // With a hard placement constraint, the path refers to the selected hosts rather than to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
-            request
-                .requirements
-                .bound
-                .get_or_insert_with(|| description.clone());
+            request.requirements.bound.get_or_insert_with(|| description.clone());
             let description = format!("{description} of the host that was asked");
             add_pin(
                 request,
@@ -205,9 +193,7 @@ impl Router {
         let exact = self.exact_network(&self.identity.id, name).await?;
         let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
         let holders = self
-            .locate_object(&format!("/networks/{}", encode(&exact)), |one| {
-                id_in(one).is_some()
-            })
+            .locate_object(&format!("/networks/{}", encode(&exact)), |one| id_in(one).is_some())
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
             // As in Docker, the network need not exist until the container starts. The client will create it
@@ -272,9 +258,7 @@ pub(super) fn add_pin(
         && !request.requirements.ties.insert(tie.clone())
     {
         // A move needs every reference to a container.
-        if matches!(tie, LocalResource::Network(_))
-            || request.pins.iter().any(|pin| pin.description == description)
-        {
+        if matches!(tie, LocalResource::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
             return;
         }
     }

@@ -147,11 +147,7 @@ pub(super) fn host_path(host: &HostConfig) -> Option<String> {
     let path = sources(host)
         .find(|source| source.starts_with('/'))
         .map(|path| format!("path {path}"));
-    let mut devices = host
-        .devices
-        .iter()
-        .flatten()
-        .map(|device| device.path_on_host.as_str());
+    let mut devices = host.devices.iter().flatten().map(|device| device.path_on_host.as_str());
     path.or_else(|| {
         devices
             .find(|path| !COMMON_DEVICES.contains(path))

@@ -18,13 +18,7 @@ const MAX_HEADERS: usize = 100;
 /// Maximum size of a request body that the router buffers.
 const MAX_BODY_BYTES: usize = 4 << 20;
 /// Some minimal clients put unescaped JSON in the URL. The engines accept that, but `http::Uri` does not.
-const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS
-    .add(b'"')
-    .add(b'<')
-    .add(b'>')
-    .add(b'`')
-    .add(b'{')
-    .add(b'}');
+const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}');
 
 /// A parsed HTTP request line and headers.
 #[derive(Debug, Clone)]
@@ -46,10 +40,7 @@ fn malformed(why: impl ToString) -> io::Error {
 impl RequestHead {
     /// Reads a request's headers, starting with the buffered `bytes`. Returns `None` if the client closes the
     /// connection.
-    pub(super) async fn read(
-        client: &mut UnixStream,
-        mut bytes: BytesMut,
-    ) -> io::Result<Option<RequestHead>> {
+    pub(super) async fn read(client: &mut UnixStream, mut bytes: BytesMut) -> io::Result<Option<RequestHead>> {
         bytes.reserve(4096);
         loop {
             if let Some(head) = Self::parse(&bytes)? {
@@ -68,12 +59,12 @@ impl RequestHead {
     pub(super) async fn prepare_reuse(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
         // Older clients hijack the connection on these routes without an `Upgrade` header.
         let segments = self.segments();
-        let is_stream = matches!(&segments[..], [kind, _, action, ..] if action == "attach" || kind == "exec" && action == "start");
+        let is_stream =
+            matches!(&segments[..], [kind, _, action, ..] if action == "attach" || kind == "exec" && action == "start");
         let is_closing = self
             .header("connection")
             .is_some_and(|value| value.eq_ignore_ascii_case(b"close"));
-        let is_open_ended =
-            self.header("transfer-encoding").is_some() || self.content_length() > MAX_BODY_BYTES;
+        let is_open_ended = self.header("transfer-encoding").is_some() || self.content_length() > MAX_BODY_BYTES;
         if is_stream || is_closing || is_open_ended || self.is_upgrade() {
             return Ok(BytesMut::new());
         }
@@ -161,9 +152,7 @@ impl RequestHead {
         let path = self.target.split('?').next().unwrap_or_default();
         let versioned = path.strip_prefix("/v").and_then(|rest| {
             let (version, _) = rest.split_once('/')?;
-            let is_version = version
-                .bytes()
-                .all(|letter| letter.is_ascii_digit() || letter == b'.');
+            let is_version = version.bytes().all(|letter| letter.is_ascii_digit() || letter == b'.');
             is_version.then_some(version.len() + 2)
         });
         path.split_at(versioned.unwrap_or(0))
@@ -193,13 +182,11 @@ impl RequestHead {
         let (version, path) = self.path();
         let parts = path.trim_start_matches('/').split('/').enumerate();
         let parts: Vec<String> = parts
-            .map(|(number, known)| {
-                if number == at {
-                    encode(part)
-                } else {
-                    known.to_owned()
-                }
-            })
+            .map(
+                |(number, known)| {
+                    if number == at { encode(part) } else { known.to_owned() }
+                },
+            )
             .collect();
         let query = self.query();
         let mark = if query.is_empty() { "" } else { "?" };
@@ -244,14 +231,9 @@ impl RequestHead {
     }
 
     /// Reads the body, or returns `None` if it exceeds `limit`. It can still be forwarded in that case.
-    pub(super) async fn read_body_up_to(
-        &mut self,
-        client: &mut UnixStream,
-        limit: usize,
-    ) -> io::Result<Option<Bytes>> {
+    pub(super) async fn read_body_up_to(&mut self, client: &mut UnixStream, limit: usize) -> io::Result<Option<Bytes>> {
         if self.header("expect").is_some() {
-            self.headers
-                .retain(|(name, _)| !name.eq_ignore_ascii_case("expect"));
+            self.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("expect"));
             client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
         let length = self.content_length();
@@ -302,9 +284,7 @@ mod tests {
 
     fn head(text: &str) -> RequestHead {
         let bytes = BytesMut::from(text.as_bytes());
-        RequestHead::parse(&bytes)
-            .expect("a request")
-            .expect("a whole head")
+        RequestHead::parse(&bytes).expect("a request").expect("a whole head")
     }
 
     #[test]
@@ -324,10 +304,7 @@ mod tests {
     #[test]
     fn chunked_body_is_decoded() {
         let whole = b"2\r\n{\"\r\n3\r\na\"}\r\n0\r\n\r\n";
-        assert_eq!(
-            decode_chunked(whole).expect("chunks").as_deref(),
-            Some(&b"{\"a\"}"[..])
-        );
+        assert_eq!(decode_chunked(whole).expect("chunks").as_deref(), Some(&b"{\"a\"}"[..]));
         assert!((0..whole.len()).all(|end| decode_chunked(&whole[..end]).expect("a beginning").is_none()));
         assert!(decode_chunked(b"x\r\n").is_err());
     }
@@ -342,8 +319,7 @@ mod tests {
 
     #[test]
     fn query_parameters_are_read_and_replaced() {
-        let head =
-            head("GET /v1.41/containers/json?all=1&filters=%7B%22a%22%3A%5B%22b%22%5D%7D HTTP/1.1\r\n\r\n");
+        let head = head("GET /v1.41/containers/json?all=1&filters=%7B%22a%22%3A%5B%22b%22%5D%7D HTTP/1.1\r\n\r\n");
         assert_eq!(head.parameter("filters").as_deref(), Some(r#"{"a":["b"]}"#));
         assert_eq!(head.parameter("limit"), None);
         assert_eq!(head.with_parameter("filters", ""), "/v1.41/containers/json?all=1");

@@ -90,10 +90,7 @@ impl Router {
 
     /// Rewrites an image reference so that no engine can mistake it for an ID prefix.
     pub(super) async fn exact_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
-        if let Some(digits) = reference
-            .strip_prefix("sha256:")
-            .filter(|digits| is_short_id(digits))
-        {
+        if let Some(digits) = reference.strip_prefix("sha256:").filter(|digits| is_short_id(digits)) {
             let id = self
                 .unique_id(digits, &image_path(reference, "json"), stored_images)
                 .await?;
@@ -104,9 +101,7 @@ impl Router {
         }
         let name = format!("{reference}:latest");
         let target = image_path(&name, "json");
-        let holders = self.locate_object(&target, |host| {
-            host.images.values().any(|names| names.contains(&name))
-        });
+        let holders = self.locate_object(&target, |host| host.images.values().any(|names| names.contains(&name)));
         if !holders.await?.is_empty() {
             return Ok(name);
         }
@@ -117,11 +112,7 @@ impl Router {
     }
 
     /// Makes a network reference unambiguous. A network of that name on `host` takes precedence.
-    pub(super) async fn exact_network(
-        self: &Arc<Self>,
-        host: &str,
-        reference: &str,
-    ) -> Result<String, ClusterError> {
+    pub(super) async fn exact_network(self: &Arc<Self>, host: &str, reference: &str) -> Result<String, ClusterError> {
         let is_named = |network: &Value| network["Name"] == reference;
         if !is_short_id(reference)
             || self

@@ -39,12 +39,7 @@ impl Router {
             Ok(found) => found,
             Err(error) => return Ok(Err(error)),
         };
-        let limit = self
-            .store
-            .snapshot()
-            .containers
-            .get(&id)
-            .and_then(remaining_bytes);
+        let limit = self.store.snapshot().containers.get(&id).and_then(remaining_bytes);
         if let Some(limit) = limit {
             if let Some(archive) = head.read_body_up_to(client, limit).await? {
                 let upload = Upload {
@@ -67,13 +62,7 @@ impl Router {
     }
 
     async fn store_upload(&self, id: &str, files: Upload) -> Result<Route, ClusterError> {
-        let container = self
-            .store
-            .snapshot()
-            .containers
-            .get(id)
-            .cloned()
-            .unwrap_or_default();
+        let container = self.store.snapshot().containers.get(id).cloned().unwrap_or_default();
         match self.store.write_for_client(&upload(id, &container, files)).await {
             CommitOutcome::Applied => Ok(Route::Respond(StatusCode::OK, Value::Null)),
             CommitOutcome::Rejected | CommitOutcome::Unknown => Err(ClusterError::unavailable(

@@ -78,11 +78,7 @@ impl Router {
     }
 
     /// Finds hosts that have a volume but have not reported it. A host partitioned from the store may still respond.
-    async fn locate_unreported(
-        self: &Arc<Self>,
-        view: &View,
-        name: &str,
-    ) -> Result<ObjectLocations, ClusterError> {
+    async fn locate_unreported(self: &Arc<Self>, view: &View, name: &str) -> Result<ObjectLocations, ClusterError> {
         let mut unreachable = self
             .unresponsive_hosts
             .lock()
@@ -94,13 +90,10 @@ impl Router {
                 .status
                 .get(host)
                 .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
-            (is_truncated || is_anonymous(name) || view.restored.contains_key(host))
-                && view.hosts.contains_key(host)
+            (is_truncated || is_anonymous(name) || view.restored.contains_key(host)) && view.hosts.contains_key(host)
         };
         let is_selected = |host: &str| {
-            host != self.identity.id
-                && (view.is_lost(host) || is_unknown(host))
-                && !unreachable.contains_key(host)
+            host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !unreachable.contains_key(host)
         };
         let mut holders = ObjectLocations::new();
         for (host, response) in self.query_hosts(&path(name), is_selected, CONNECT_TIMEOUT).await {
@@ -113,10 +106,7 @@ impl Router {
             }
         }
         let unknown = unreachable.keys().find(|host| is_unknown(host)).cloned();
-        *self
-            .unresponsive_hosts
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = unreachable;
+        *self.unresponsive_hosts.lock().unwrap_or_else(PoisonError::into_inner) = unreachable;
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
                 "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, or the host has \
@@ -152,8 +142,7 @@ impl Router {
         let mut found = Vec::new();
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
             if let Ok(VolumeLocation::Hosts(holders)) = self.locate_volume(name).await
-                && let Some((host, volume)) =
-                    holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
+                && let Some((host, volume)) = holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
                 && let owner = volume["Labels"][COMPOSE_PROJECT].as_str()
                 && owner.is_none_or(|owner| owner == project)
             {
@@ -193,11 +182,7 @@ impl Router {
 
     /// Handles `volume rm`. Among duplicates it removes the local one, which may be the empty one; duplicates
     /// on other hosts are a conflict.
-    pub(super) async fn remove_volume(
-        self: &Arc<Self>,
-        head: &RequestHead,
-        name: &str,
-    ) -> Result<Route, ClusterError> {
+    pub(super) async fn remove_volume(self: &Arc<Self>, head: &RequestHead, name: &str) -> Result<Route, ClusterError> {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         }
@@ -232,10 +217,7 @@ impl Router {
             None => self.identity.id.clone(),
         };
         if let Some(name) = request["Name"].as_str() {
-            let mut requested = self
-                .requested_volumes
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut requested = self.requested_volumes.lock().unwrap_or_else(PoisonError::into_inner);
             if requested.len() >= MAX_REQUESTED {
                 requested.clear();
             }
@@ -255,20 +237,14 @@ impl Router {
                 "the volume {name} exists, but the cluster's store has not recorded it, so other hosts may not know it"
             )));
         }
-        Ok(Route::Respond(
-            response.status,
-            response.json().unwrap_or_default(),
-        ))
+        Ok(Route::Respond(response.status, response.json().unwrap_or_default()))
     }
 
     /// Waits until the store lists a host's volume; if the host were lost before that, another would create
     /// an empty duplicate. Returns false on timeout.
     pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
-        self.store
-            .wait_for_view(QUORUM_TIMEOUT, is_reported)
-            .await
-            .is_some()
+        self.store.wait_for_view(QUORUM_TIMEOUT, is_reported).await.is_some()
     }
 
     /// Returns and clears whether `volume create` was called here for this name since a container last used it.
@@ -306,12 +282,7 @@ impl Router {
                     let names: Vec<&str> = hosts.iter().map(|host| view.host_name(host)).collect();
                     let all = names.join(", ");
                     // Prefer a host that also has the required networks and containers.
-                    let fits = |host: &&String| {
-                        request
-                            .pins
-                            .iter()
-                            .all(|pin| pin.is_soft || pin.hosts.contains(host))
-                    };
+                    let fits = |host: &&String| request.pins.iter().all(|pin| pin.is_soft || pin.hosts.contains(host));
                     let chosen = hosts.iter().find(fits).unwrap_or(&hosts[0]).clone();
                     warning = Some(format!(
                         "each of {all} has a volume {name}; this container gets that of {}",
@@ -364,9 +335,7 @@ impl Router {
 
     /// Whether a volume of this host has no data, no options and no container.
     async fn is_placeholder(&self, name: &str, volume: &Value) -> Result<bool, ClusterError> {
-        let is_plain = volume["Options"]
-            .as_object()
-            .is_none_or(serde_json::Map::is_empty);
+        let is_plain = volume["Options"].as_object().is_none_or(serde_json::Map::is_empty);
         let entries = tokio::fs::read_dir(volume["Mountpoint"].as_str().unwrap_or_default()).await;
         let is_empty = match entries {
             Ok(mut entries) => matches!(entries.next_entry().await, Ok(None)),

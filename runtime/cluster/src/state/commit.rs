@@ -27,10 +27,7 @@ pub(crate) enum CommitOutcome {
 
 /// Whether a transaction was rejected because its keys changed after they were read.
 pub(crate) fn is_conflict(error: &SdkError) -> bool {
-    matches!(
-        error.store_code(),
-        Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS)
-    )
+    matches!(error.store_code(), Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS))
 }
 
 /// The error for a client whose write has an unknown outcome. A leader without a majority keeps the write in its log.
@@ -82,18 +79,11 @@ impl ClusterStore {
 }
 
 /// Writes a host record. Unless `is_new`, the key must exist, so that a removed host is not recreated.
-pub(crate) async fn write_host(
-    store: &EtcdClient,
-    host: &HostDocument,
-    is_new: bool,
-) -> Result<(), SdkError> {
+pub(crate) async fn write_host(store: &EtcdClient, host: &HostDocument, is_new: bool) -> Result<(), SdkError> {
     let text = serde_json::to_string(host).unwrap_or_default();
     let options = SetOptions {
         prev_exist: (!is_new).then_some(true),
         ..SetOptions::default()
     };
-    store
-        .set(&key("hosts", &host.id), &text, &options)
-        .await
-        .map(drop)
+    store.set(&key("hosts", &host.id), &text, &options).await.map(drop)
 }

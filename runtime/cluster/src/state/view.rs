@@ -59,10 +59,7 @@ impl View {
 
     /// Reads a possibly stale view from one member, for display only.
     pub(crate) async fn read_stale(store: &EtcdClient) -> Option<View> {
-        let listing = store
-            .send(&KeysCall::get(DIRECTORY, true, false, false))
-            .await
-            .ok()?;
+        let listing = store.send(&KeysCall::get(DIRECTORY, true, false, false)).await.ok()?;
         Some(View {
             is_synced: false,
             ..View::from_listing(listing.event.node, listing.index, &View::default())
@@ -137,10 +134,7 @@ impl View {
 
     /// `HOST:PORT` of the store members, live ones first.
     pub(crate) fn members(&self, except: &str) -> Vec<String> {
-        let members = self
-            .hosts
-            .values()
-            .filter(|host| host.is_member && host.id != except);
+        let members = self.hosts.values().filter(|host| host.is_member && host.id != except);
         let mut members: Vec<&Arc<HostDocument>> = members.collect();
         members.sort_by_key(|host| (self.down_since.contains_key(&host.id), host.since));
         members
@@ -250,10 +244,7 @@ pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<Vi
             match events.next().await {
                 Ok(EventOrGap::Event(response)) => {
                     let node = response.event.node;
-                    let is_gone = matches!(
-                        response.event.action.as_str(),
-                        "delete" | "expire" | "compareAndDelete"
-                    );
+                    let is_gone = matches!(response.event.action.as_str(), "delete" | "expire" | "compareAndDelete");
                     let value = node.value.filter(|_| !is_gone);
                     views.send_modify(|view| {
                         Arc::make_mut(view).apply(&node.key, value.as_deref(), node.modified_index)

@@ -81,17 +81,13 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn containers(self) -> Result<Vec<ContainerSummary>, ClusterError> {
-        self.get("/containers/json?all=1")
-            .await
-            .map(Option::unwrap_or_default)
+        self.get("/containers/json?all=1").await.map(Option::unwrap_or_default)
     }
 
     /// Whether no container, running or not, uses this `network` or `volume`.
     pub(crate) async fn is_unused(self, kind: &str, name: &str) -> Result<bool, ClusterError> {
         let filters = encode(&json!({ kind: [name] }).to_string());
-        let users: Option<Vec<Value>> = self
-            .get(&format!("/containers/json?all=1&filters={filters}"))
-            .await?;
+        let users: Option<Vec<Value>> = self.get(&format!("/containers/json?all=1&filters={filters}")).await?;
         Ok(users.is_some_and(|users| users.is_empty()))
     }
 
@@ -143,8 +139,7 @@ impl Engine<'_> {
 
     /// Force-removes a container. `with_volumes` affects only anonymous volumes.
     pub(crate) async fn remove_container(self, id: &str, with_volumes: bool) -> Result<(), ClusterError> {
-        self.delete(&format!("/containers/{id}?force=1&v={with_volumes}"))
-            .await
+        self.delete(&format!("/containers/{id}?force=1&v={with_volumes}")).await
     }
 
     /// Lists images, including intermediate ones if `all` is set.

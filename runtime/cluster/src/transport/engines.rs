@@ -107,26 +107,18 @@ impl Engines {
     pub(crate) async fn connect(&self, id: &str) -> Result<Box<dyn Duplex>, ClusterError> {
         if id == self.id {
             let engine = UnixStream::connect(&self.socket).await;
-            let engine =
-                engine.map_err(|error| ClusterError::internal("calling the engine of this host", &error))?;
+            let engine = engine.map_err(|error| ClusterError::internal("calling the engine of this host", &error))?;
             return Ok(Box::new(engine));
         }
         let host = self.view.borrow().hosts.get(id).cloned();
         let host = host.ok_or_else(|| ClusterError::unavailable("the host has left the cluster"))?;
         let endpoint = host_port(&host.address, host.port);
         let mut called = self.transport.dial(&endpoint, PeerService::Engine).await;
-        if called
-            .as_ref()
-            .is_err_and(|error| error.kind() == ErrorKind::TimedOut)
-            && self.view.borrow().is_ready(id)
-        {
+        if called.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut) && self.view.borrow().is_ready(id) {
             // Retry once: the host holds its lease and may just be busy.
             called = self.transport.dial(&endpoint, PeerService::Engine).await;
         }
-        if called
-            .as_ref()
-            .is_ok_and(|stream| !super::tls::is_host(stream, id))
-        {
+        if called.as_ref().is_ok_and(|stream| !super::tls::is_host(stream, id)) {
             called = Err(std::io::Error::other("another host has its address"));
         }
         let is_unreachable = called.is_err() && self.view.borrow().is_ready(id);
@@ -178,12 +170,7 @@ impl Engines {
     }
 
     /// Sends a GET to a host's engine on a pooled connection. `limit` applies only to remote hosts.
-    pub(crate) async fn get(
-        &self,
-        id: &str,
-        target: &str,
-        limit: Duration,
-    ) -> Result<BufferedResponse, ClusterError> {
+    pub(crate) async fn get(&self, id: &str, target: &str, limit: Duration) -> Result<BufferedResponse, ClusterError> {
         let limit = if id == self.id { LOCAL_TIMEOUT } else { limit };
         let key = {
             let view = self.view.borrow();

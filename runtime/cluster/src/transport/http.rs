@@ -52,8 +52,7 @@ impl BufferedResponse {
     pub(crate) fn check_progress_stream(self) -> Result<(), ClusterError> {
         let body = self.error_for_status()?.body;
         let text = String::from_utf8_lossy(&body);
-        let last: Value =
-            serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
+        let last: Value = serde_json::from_str(text.lines().next_back().unwrap_or_default()).unwrap_or_default();
         last["error"]
             .as_str()
             .map_or(Ok(()), |error| Err(ClusterError::unavailable(error)))
@@ -102,10 +101,7 @@ pub(crate) async fn send(
 }
 
 /// Sends a request and reads the response headers. A background task drives the connection while the body is read.
-async fn send_streaming<B>(
-    stream: impl Duplex + 'static,
-    request: Request<B>,
-) -> io::Result<Response<Incoming>>
+async fn send_streaming<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
@@ -115,10 +111,7 @@ where
 }
 
 /// Sends a GET on a keep-alive connection.
-pub(crate) async fn get(
-    sender: &mut SendRequest<Empty<Bytes>>,
-    target: &str,
-) -> io::Result<BufferedResponse> {
+pub(crate) async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str) -> io::Result<BufferedResponse> {
     let request = Request::builder()
         .uri(target)
         .header(header::HOST, "berth")
@@ -170,9 +163,7 @@ pub(crate) async fn stream_between(
 
 async fn buffer_response(response: Response<Incoming>) -> io::Result<BufferedResponse> {
     let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-        .collect()
-        .await;
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
     let body = body.map_err(io::Error::other)?.to_bytes();
     Ok(BufferedResponse { status, body })
 }

@@ -77,10 +77,7 @@ enum Health {
 
 impl Relay {
     /// Listens on the addresses.
-    pub(crate) async fn start(
-        addresses: &[SocketAddr],
-        upstreams: &Arc<Upstreams>,
-    ) -> Result<Self, ClusterError> {
+    pub(crate) async fn start(addresses: &[SocketAddr], upstreams: &Arc<Upstreams>) -> Result<Self, ClusterError> {
         let mut listeners = Vec::new();
         for address in addresses {
             let failed = |error| ClusterError::internal(&format!("listening on {address}"), &error);
@@ -163,19 +160,14 @@ impl Upstreams {
         let mut members = self.members.borrow().clone();
         let announced = self.announced.borrow().clone().map(|(_, address)| address);
         members.extend(announced.filter(|member| !members.contains(member)));
-        let current = members
-            .iter()
-            .position(|member| *member == *self.current.borrow());
+        let current = members.iter().position(|member| *member == *self.current.borrow());
         let first = current.or(self.offset.checked_rem(members.len()));
         members.rotate_left(first.unwrap_or(0));
         members
     }
 
     fn hosts_key(&self) -> HeaderValue {
-        self.hosts_key
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.hosts_key.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Checks the `Host` header of the first request only, since browsers use a connection for one host name.
@@ -185,8 +177,8 @@ impl Upstreams {
             return Ok(Vec::new());
         };
         let request = FirstRequest::read(client).await?;
-        let is_exempt = request.is_http2()
-            || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.hosts_key());
+        let is_exempt =
+            request.is_http2() || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.hosts_key());
         if !is_exempt && let Err(text) = check(request.header("host")) {
             reject(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
             return Err(io::ErrorKind::PermissionDenied.into());

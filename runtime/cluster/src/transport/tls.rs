@@ -11,8 +11,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest as _, Sha256};
@@ -116,11 +115,7 @@ impl PeerTransport {
     }
 
     /// Connects to a service of the host at `TLS_SERVER_NAME:PORT`.
-    pub(crate) async fn dial(
-        &self,
-        endpoint: &str,
-        purpose: PeerService,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn dial(&self, endpoint: &str, purpose: PeerService) -> io::Result<TlsStream<TcpStream>> {
         let current = self.current();
         let mut config = current.client.clone();
         // All hosts share one TLS server name, so in a single cache their session tickets would overwrite each other.
@@ -162,15 +157,8 @@ async fn connect(endpoint: &str, config: ClientConfig) -> io::Result<TlsStream<T
         let name = ServerName::try_from(TLS_SERVER_NAME).map_err(io::Error::other)?;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     };
-    let timed_out = || {
-        io::Error::new(
-            io::ErrorKind::TimedOut,
-            format!("{endpoint} did not respond in time"),
-        )
-    };
-    timeout(CONNECT_TIMEOUT, connecting)
-        .await
-        .map_err(|_| timed_out())?
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("{endpoint} did not respond in time"));
+    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?
 }
 
 /// Enables TCP keepalive to detect dead peers, since streams may be idle for long.
@@ -200,23 +188,18 @@ fn load_configs(dir: &ClusterDir) -> Result<TlsConfigs, ClusterError> {
         .map_err(|error| certificate_error(&error))?;
     let roots = TrustedCas::new(roots, Arc::clone(&provider)).map_err(|error| certificate_error(&error))?;
     let roots = Arc::new(roots);
-    let identity = TlsIdentity::new(&pem(HOST_PEM_FILE)?, &pem(HOST_PEM_FILE)?, &provider).map_err(
-        |error| match error {
+    let identity =
+        TlsIdentity::new(&pem(HOST_PEM_FILE)?, &pem(HOST_PEM_FILE)?, &provider).map_err(|error| match error {
             berth_tls::TlsIdentityError::Cert(error) | berth_tls::TlsIdentityError::Key(error) => {
                 certificate_error(&error)
             }
-        },
-    )?;
+        })?;
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| certificate_error(&error))?
-        .with_client_cert_verifier(Arc::new(PeerClientVerifier(CaClientVerifier::new(Arc::clone(
-            &roots,
-        )))))
+        .with_client_cert_verifier(Arc::new(PeerClientVerifier(CaClientVerifier::new(Arc::clone(&roots)))))
         .with_cert_resolver(identity.resolver());
-    server.alpn_protocols = PeerService::ALL
-        .map(|purpose| purpose.protocol().to_vec())
-        .to_vec();
+    server.alpn_protocols = PeerService::ALL.map(|purpose| purpose.protocol().to_vec()).to_vec();
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| certificate_error(&error))?
@@ -232,10 +215,7 @@ fn load_configs(dir: &ClusterDir) -> Result<TlsConfigs, ClusterError> {
 
 /// Connects for a join, trusting only the CA with this fingerprint. Validity times are ignored, so that the
 /// peer can report a wrong local clock.
-pub(crate) async fn connect_pinned(
-    endpoint: &str,
-    fingerprint: [u8; 32],
-) -> io::Result<TlsStream<TcpStream>> {
+pub(crate) async fn connect_pinned(endpoint: &str, fingerprint: [u8; 32]) -> io::Result<TlsStream<TcpStream>> {
     let provider = Arc::new(berth_tls::provider());
     let pinned = PinnedCaVerifier {
         pin: CaPin::Fingerprint(fingerprint),
@@ -355,10 +335,7 @@ struct PinnedCaVerifier {
 
 impl PinnedCaVerifier {
     fn servers(&self, roots: Vec<CertificateDer<'static>>) -> CaServerVerifier {
-        CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(
-            roots,
-            Arc::clone(&self.provider),
-        )))
+        CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(roots, Arc::clone(&self.provider))))
     }
 }
 

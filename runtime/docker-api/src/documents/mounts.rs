@@ -59,9 +59,7 @@ fn mount_point(mount: &UserMount, origin: MountOrigin<'_>, volumes: Volumes<'_>)
         ..MountPoint::default()
     };
     Some(match &mount.source {
-        MountSource::Host {
-            path, propagation, ..
-        } => MountPoint {
+        MountSource::Host { path, propagation, .. } => MountPoint {
             kind: "bind".to_owned(),
             source: path.to_string_lossy().into_owned(),
             propagation: match propagation {

@@ -51,10 +51,7 @@ pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
 }
 
 /// Reads the files if they changed. A read error is returned once per change.
-async fn read_if_changed(
-    files: &TlsFiles,
-    last_stamps: &mut Vec<Stamp>,
-) -> Result<Option<TlsMaterial>, TlsError> {
+async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<Stamp>) -> Result<Option<TlsMaterial>, TlsError> {
     let (files, before) = (files.clone(), last_stamps.clone());
     let task = tokio::task::spawn_blocking(move || {
         // Stat before reading, so that a concurrent change is detected on the next poll.
@@ -89,20 +86,14 @@ async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()>
 }
 
 /// Receives the files from [`send_changes`] and builds a TLS server configuration.
-pub(super) async fn receive(
-    descriptors: Vec<OwnedFd>,
-    files: &TlsFiles,
-) -> Result<ServerConfig, DaemonError> {
+pub(super) async fn receive(descriptors: Vec<OwnedFd>, files: &TlsFiles) -> Result<ServerConfig, DaemonError> {
     let failed = DaemonError::Front;
     let stream = control::stream(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
     let stream = UnixStream::from_std(StdStream::from(stream)).map_err(failed)?;
     let mut stream = BufReader::new(stream);
     let parts = timeout(TRANSFER_TIMEOUT, parts(&mut stream, files.count())).await;
     let parts = parts.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
-    Ok(server_config(&TlsMaterial::from_parts(
-        parts.map_err(failed)?,
-        files,
-    ))?)
+    Ok(server_config(&TlsMaterial::from_parts(parts.map_err(failed)?, files))?)
 }
 
 async fn parts<R: AsyncRead + Unpin>(reader: &mut R, count: usize) -> io::Result<Vec<Vec<u8>>> {

@@ -67,9 +67,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         if message.is_empty() {
             return;
         }
-        let taken = (message == REQUEST)
-            .then(|| control::stream(descriptors))
-            .flatten();
+        let taken = (message == REQUEST).then(|| control::stream(descriptors)).flatten();
         let permit = Arc::clone(&permits).try_acquire_owned();
         let (Some(stream), Ok(permit)) = (taken, permit) else {
             reject();

@@ -59,11 +59,7 @@ impl Forwarder {
     }
 
     /// Forwards one request. Fails if the engine closes the stream before responding.
-    async fn serve(
-        &self,
-        mut request: Request<DrainOnDrop>,
-        hangup: Hangup,
-    ) -> io::Result<Response<AnyBody>> {
+    async fn serve(&self, mut request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<AnyBody>> {
         let Some(forwarded) = ForwardedRequest::new(&request, request.body().size_hint().exact()) else {
             return Ok(not_found());
         };
@@ -227,11 +223,7 @@ impl Body for StreamingBody {
 }
 
 /// Proxies an upgraded connection until the engine's output ends. EOF from the client only half-closes it.
-async fn proxy_upgraded(
-    on_upgrade: OnUpgrade,
-    mut reader: BufReader<OwnedReadHalf>,
-    mut writer: OwnedWriteHalf,
-) {
+async fn proxy_upgraded(on_upgrade: OnUpgrade, mut reader: BufReader<OwnedReadHalf>, mut writer: OwnedWriteHalf) {
     let connection = match on_upgrade.await {
         Ok(connection) => TokioIo::new(connection),
         Err(error) => return tracing::debug!(%error, "a client left before its connection was upgraded"),

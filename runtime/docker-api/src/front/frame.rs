@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::VERSION;
-use crate::http::{
-    REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
-};
+use crate::http::{REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket};
 
 /// Maximum size of a header frame. Fits the longest URI that the HTTP server accepts.
 pub(super) const MAX_HEAD_FRAME_BYTES: usize = 256 * 1024;
@@ -152,9 +150,7 @@ impl FrameBuffer {
 
     /// Appends body data, split into as many frames as needed.
     pub(super) fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
-        bytes
-            .chunks(CHUNK_BYTES)
-            .try_for_each(|chunk| self.push(DATA, chunk))
+        bytes.chunks(CHUNK_BYTES).try_for_each(|chunk| self.push(DATA, chunk))
     }
 
     pub(super) fn end(&mut self) -> io::Result<()> {
@@ -251,10 +247,7 @@ impl ForwardedRequest {
         ];
         for (name, value) in others {
             if let Some(value) = value {
-                headers.insert(
-                    name,
-                    HeaderValue::try_from(value).map_err(|_| malformed("header"))?,
-                );
+                headers.insert(name, HeaderValue::try_from(value).map_err(|_| malformed("header"))?);
             }
         }
         if self.upgrade {

@@ -33,11 +33,7 @@ impl Stream {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             ready!(self.0.poll_read_ready(context))?;
             let free = buffer.initialize_unfilled();
@@ -62,9 +58,7 @@ impl AsyncWrite for Stream {
         loop {
             ready!(self.0.poll_write_ready(context))?;
             let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-            let sent = self
-                .0
-                .try_io(Interest::WRITABLE, || Ok(send(&self.0, bytes, flags)?));
+            let sent = self.0.try_io(Interest::WRITABLE, || Ok(send(&self.0, bytes, flags)?));
             match sent {
                 Err(error) if is_retryable(&error) => {}
                 sent => return Poll::Ready(sent),
@@ -82,8 +76,5 @@ impl AsyncWrite for Stream {
 }
 
 fn is_retryable(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
-    )
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

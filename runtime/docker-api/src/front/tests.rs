@@ -7,9 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use http::Request;
 
 use super::control::{self, ControlSocket};
-use super::frame::{
-    self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer, MAX_HEAD_FRAME_BYTES,
-};
+use super::frame::{self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer, MAX_HEAD_FRAME_BYTES};
 
 /// Encodes a frame without validation.
 fn raw(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
@@ -36,10 +34,7 @@ async fn oversized_and_unknown_frames_are_rejected() {
             raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES), &vec![0; MAX_HEAD_FRAME_BYTES]),
             "head of 262144",
         ),
-        (
-            raw(b'D', to_u32(CHUNK_BYTES), &vec![0; CHUNK_BYTES]),
-            "data of 65536",
-        ),
+        (raw(b'D', to_u32(CHUNK_BYTES), &vec![0; CHUNK_BYTES]), "data of 65536"),
         (
             raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES + 1), b"abc"),
             "malformed message: frame too large",
@@ -67,14 +62,12 @@ async fn oversized_and_unknown_frames_are_rejected() {
 
 #[test]
 fn request_headers_are_strictly_validated() {
-    let check = |text: &str| match ForwardedRequest::parse(text.as_bytes())
-        .and_then(|forwarded| forwarded.into_request(()))
-    {
-        Ok(request) => format!("{} {}", request.method(), request.uri()),
-        Err(error) => error.to_string(),
-    };
-    let good =
-        r#"{"version":2,"verb":"Post","target":"/a?b=c","content_type":"x/y","upgrade":true,"length":7}"#;
+    let check =
+        |text: &str| match ForwardedRequest::parse(text.as_bytes()).and_then(|forwarded| forwarded.into_request(())) {
+            Ok(request) => format!("{} {}", request.method(), request.uri()),
+            Err(error) => error.to_string(),
+        };
+    let good = r#"{"version":2,"verb":"Post","target":"/a?b=c","content_type":"x/y","upgrade":true,"length":7}"#;
     assert_eq!(check(good), "POST /a?b=c");
     for (from, to, wanted) in [
         ("\"version\":2", "\"version\":1", "unknown version"),

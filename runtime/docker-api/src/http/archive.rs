@@ -45,9 +45,7 @@ pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangu
     let header = stat_header(&files, path).await?;
     let path = path.to_owned();
     let idle_timeout = files.stall_policy(&api.transfers);
-    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| {
-        files.pack(&path, writer)
-    });
+    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| files.pack(&path, writer));
     response.headers_mut().insert(PATH_STAT_HEADER, header);
     Ok(response)
 }
@@ -94,10 +92,7 @@ pub(crate) async fn changes(api: &Arc<Api>, id: &str) -> ApiResult {
             },
         })
         .collect();
-    json(
-        StatusCode::OK,
-        &Some(changes).filter(|changes| !changes.is_empty()),
-    )
+    json(StatusCode::OK, &Some(changes).filter(|changes| !changes.is_empty()))
 }
 
 async fn files_and_path<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {

@@ -17,12 +17,7 @@ use super::upgrade::Upgrade;
 use super::{Api, ApiResult, MAX_ATTACHED};
 use crate::error::Failure;
 
-pub(crate) async fn attach(
-    api: &Arc<Api>,
-    id: &str,
-    params: &Params,
-    mut request: Request<Body>,
-) -> ApiResult {
+pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut request: Request<Body>) -> ApiResult {
     let found = api.engine.containers().find(id).await?;
     let upgrade = request.headers().contains_key(header::UPGRADE);
     if !upgrade && params.flag("stdin") && found.container.config.open_stdin {
@@ -47,11 +42,7 @@ pub(super) fn acquire_attach_permit(api: &Arc<Api>) -> Result<OwnedSemaphorePerm
 }
 
 /// Builds the response for an attach session. Without an upgrade, it streams output only, as the body.
-pub(super) fn respond(
-    session: Session,
-    on_upgrade: Option<Upgrade>,
-    permit: OwnedSemaphorePermit,
-) -> Response<Body> {
+pub(super) fn respond(session: Session, on_upgrade: Option<Upgrade>, permit: OwnedSemaphorePermit) -> Response<Body> {
     let Some(on_upgrade) = on_upgrade else {
         return with_raw_stream_type(Response::new(session.into_body(permit)));
     };
@@ -77,9 +68,7 @@ pub(super) fn upgrade_response() -> Response<Body> {
     response
         .headers_mut()
         .insert(header::UPGRADE, HeaderValue::from_static("tcp"));
-    response
-        .extensions_mut()
-        .insert(ReasonPhrase::from_static(b"UPGRADED"));
+    response.extensions_mut().insert(ReasonPhrase::from_static(b"UPGRADED"));
     response
 }
 

@@ -66,11 +66,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
         }
         .to_owned(),
         text: None,
-        names: params
-            .all("t")
-            .into_iter()
-            .filter(|name| !name.is_empty())
-            .collect(),
+        names: params.all("t").into_iter().filter(|name| !name.is_empty()).collect(),
         arguments: json_param(params, "buildargs")?,
         labels: json_param(params, "labels")?,
         target: params.text("target").to_owned(),
@@ -144,10 +140,7 @@ fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> 
         } else {
             None
         };
-        return id
-            .map(|id| stream_message(format!("{id}\n")))
-            .into_iter()
-            .collect();
+        return id.map(|id| stream_message(format!("{id}\n"))).into_iter().collect();
     }
     match event {
         BuildEvent::Step { number, total, text } => {
@@ -157,10 +150,7 @@ fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> 
             ]
         }
         BuildEvent::Cached => vec![stream_message(" ---> Using cache\n")],
-        BuildEvent::Running(id) => vec![stream_message(format!(
-            " ---> Running in {}\n",
-            short_digest(&id)
-        ))],
+        BuildEvent::Running(id) => vec![stream_message(format!(" ---> Running in {}\n", short_digest(&id)))],
         BuildEvent::Output(bytes) => vec![stream_message(String::from_utf8_lossy(&bytes))],
         BuildEvent::Removed(id) => vec![stream_message(format!(
             "Removing intermediate container {}\n",

@@ -44,10 +44,7 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: BuildRequest
         buildkit.build(&session, request, sender).await;
         Ok(())
     };
-    stream_progress(work, updates, move |updates| {
-        vec![progress_message(updates, is_quiet)]
-    })
-    .await
+    stream_progress(work, updates, move |updates| vec![progress_message(updates, is_quiet)]).await
 }
 
 /// Renders a build update as the progress message that dockerd sends for BuildKit.
@@ -58,9 +55,7 @@ fn progress_message(update: BuildUpdate, is_quiet: bool) -> ProgressMessage {
         ..ProgressMessage::default()
     };
     match update {
-        BuildUpdate::Progress(status) => {
-            aux_message("moby.buildkit.trace", json!(BASE64_STANDARD.encode(status)))
-        }
+        BuildUpdate::Progress(status) => aux_message("moby.buildkit.trace", json!(BASE64_STANDARD.encode(status))),
         BuildUpdate::Built(id) if is_quiet => stream_message(id),
         BuildUpdate::Built(id) => aux_message("moby.image.id", json!({ "ID": id })),
         BuildUpdate::Failed(message) => error_message(message, None),
@@ -96,9 +91,7 @@ where
     W: Future<Output = ()> + Send,
 {
     if !request.headers().contains_key(header::UPGRADE) {
-        return Err(Failure::Unsupported(
-            "a BuildKit request without a connection upgrade",
-        ));
+        return Err(Failure::Unsupported("a BuildKit request without a connection upgrade"));
     }
     let permit = acquire_attach_permit(api)?;
     let upgrade = Upgrade::from_request(&mut request);

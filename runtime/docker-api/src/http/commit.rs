@@ -22,11 +22,7 @@ pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Bod
     let commit = Commit {
         name: reference(params.text("repo"), params.text("tag")),
         config,
-        changes: params
-            .all("changes")
-            .iter()
-            .flat_map(|text| lines(text))
-            .collect(),
+        changes: params.all("changes").iter().flat_map(|text| lines(text)).collect(),
         comment: comment(params).to_owned(),
         author: params.text("author").to_owned(),
         pauses: params.get("pause").is_none() || params.flag("pause"),

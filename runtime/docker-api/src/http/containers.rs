@@ -49,11 +49,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
     check_values(&filters)?;
     let all = api.engine.containers().list().await?;
-    let limit = params
-        .text("limit")
-        .parse::<usize>()
-        .ok()
-        .filter(|limit| *limit > 0);
+    let limit = params.text("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     let everything = params.flag("all") || limit.is_some() || has_status_filter(&filters);
     let images = api.engine.images().names().await?;
     let span = ListRange::new(&all, &filters, params)?;
@@ -67,8 +63,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .map(|(_, container)| container)
         .filter(|container| everything || container.run.status.counts_as_running())
         .filter(|container| {
-            matches_filters(&filters, container, &images)
-                && matches_volume_filter(&filters, container, volumes)
+            matches_filters(&filters, container, &images) && matches_volume_filter(&filters, container, volumes)
         })
         .take(limit.unwrap_or(usize::MAX))
         .map(|container| {
@@ -174,10 +169,7 @@ struct ListRange {
 impl ListRange {
     fn new(all: &[Arc<Container>], filters: &Filters, params: &Params) -> Result<Self, Failure> {
         let position = |key: &str| -> Result<Option<usize>, Failure> {
-            let filtered = filters
-                .values(key)
-                .and_then(|values| values.iter().next())
-                .cloned();
+            let filtered = filters.values(key).and_then(|values| values.iter().next()).cloned();
             let Some(reference) = filtered.or_else(|| params.get(key).map(ToOwned::to_owned)) else {
                 return Ok(None);
             };
@@ -233,9 +225,8 @@ fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames
             let connected = container.spec.network == berth_plan::Network::Bridge;
             name == network
                 || connected
-                    && attachments.any(|attachment| {
-                        attachment.name == *name || attachment.network.starts_with(name.as_str())
-                    })
+                    && attachments
+                        .any(|attachment| attachment.name == *name || attachment.network.starts_with(name.as_str()))
         })
         && filters.any("expose", |port| has_port(port, false))
         && filters.any("publish", |port| has_port(port, true))
@@ -268,9 +259,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
     let mut document = documents::inspect(container, containers.paths(container));
     document.app_armor_profile = containers.profile(container);
     if params.flag("size") {
-        let rw_size = containers
-            .writable_layer_sizes(vec![container.id.clone()])
-            .await?;
+        let rw_size = containers.writable_layer_sizes(vec![container.id.clone()]).await?;
         let rw_size = rw_size.first().copied().unwrap_or_default();
         let images = api.engine.images().sizes().await?;
         let image = images.get(&container.image_id).copied().unwrap_or_default();

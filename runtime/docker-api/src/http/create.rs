@@ -13,8 +13,7 @@ use crate::error::Failure;
 
 pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     check_platform(params.text("platform"))?;
-    let request: CreateRequest =
-        serde_json::from_value(quirks::migrate_legacy_fields(body::json(request).await?))?;
+    let request: CreateRequest = serde_json::from_value(quirks::migrate_legacy_fields(body::json(request).await?))?;
     if request.config == ContainerConfig::default() {
         return Err(Failure::EmptyConfig);
     }

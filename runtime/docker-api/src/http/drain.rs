@@ -31,10 +31,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for DrainOnDrop<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let Some(body) = self.0.as_mut() else {
             return Poll::Ready(None);
         };
@@ -50,9 +47,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for DrainOnDrop<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0
-            .as_ref()
-            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
     }
 }
 
@@ -91,9 +86,7 @@ mod tests {
     #[tokio::test]
     async fn dropped_body_is_drained() {
         let (sender, chunks) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
-        let chunks = stream::unfold(chunks, |mut chunks| async move {
-            Some((chunks.recv().await?, chunks))
-        });
+        let chunks = stream::unfold(chunks, |mut chunks| async move { Some((chunks.recv().await?, chunks)) });
         let mut body = DrainOnDrop::new(StreamBody::new(Box::pin(chunks)));
         let chunk = || Ok(Frame::data(Bytes::from_static(b"a")));
         sender.send(chunk()).await.unwrap();

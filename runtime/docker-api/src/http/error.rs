@@ -1,9 +1,7 @@
 //! Converts errors to HTTP responses and chooses their status codes.
 
 use axum::body::Body;
-use berth_engine::{
-    Failure as EngineFailure, ImageError, ImageErrorKind, LaunchFailureKind, RegistryErrorKind,
-};
+use berth_engine::{Failure as EngineFailure, ImageError, ImageErrorKind, LaunchFailureKind, RegistryErrorKind};
 use berth_exec::ExecError;
 use berth_wire::docker::ErrorBody;
 use berth_wire::failure::explained;
@@ -71,9 +69,7 @@ fn status(failure: &Failure) -> StatusCode {
         | Failure::BadDetachKeys(_) => StatusCode::BAD_REQUEST,
         Failure::BodyTooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,
         Failure::Unsupported(_) | Failure::LogsUnsupported => StatusCode::NOT_IMPLEMENTED,
-        Failure::Stopping | Failure::NotInSwarm(_) | Failure::TooManyAttached(_) => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
+        Failure::Stopping | Failure::NotInSwarm(_) | Failure::TooManyAttached(_) => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 

@@ -36,11 +36,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     let (detach, raw) = (start.detach, start.tty);
     let pending = api.engine.execs().claim(id, start).await?;
     // A detached exec has no attached client.
-    let live = if detach {
-        None
-    } else {
-        Some(pending.attach(raw).await?)
-    };
+    let live = if detach { None } else { Some(pending.attach(raw).await?) };
     let framing = if raw { Framing::Plain } else { Framing::Framed };
     let output = Output::new(api, &pending.handle().exec.container_id, framing);
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
@@ -72,11 +68,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
 
 /// Starts the exec process. As in Docker, an attached client receives a launch error as output; for a
 /// detached exec it is returned.
-async fn launch(
-    pending: ClaimedExec,
-    live: Option<Attached>,
-    mut output: Output,
-) -> Result<Option<Session>, Failure> {
+async fn launch(pending: ClaimedExec, live: Option<Attached>, mut output: Output) -> Result<Option<Session>, Failure> {
     let found = pending.handle().clone();
     let config = &found.exec.config;
     let launched = pending.launch().await;

@@ -14,9 +14,7 @@ const NO_STORE_MESSAGE: &str = "a host of a cluster has store and engine in one 
     systemctl disable --now berth-store berth-engine && systemctl enable --now berth";
 
 /// First path segments of the routes that the cluster handles.
-pub(super) const PREFIXES: [&str; 7] = [
-    "swarm", "nodes", "services", "tasks", "secrets", "configs", "berth",
-];
+pub(super) const PREFIXES: [&str; 7] = ["swarm", "nodes", "services", "tasks", "secrets", "configs", "berth"];
 
 const MAX_BODY_BYTES: usize = 1 << 20;
 

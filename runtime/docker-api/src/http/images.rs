@@ -6,8 +6,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use berth_engine::{Image, Import, RemoveImageOptions, RemovedImageItem, clock, parse_platform, with_tag};
 use berth_wire::docker::{
-    GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary,
-    ProgressMessage, RootFs,
+    GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, ProgressMessage, RootFs,
 };
 use http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;

@@ -48,9 +48,7 @@ async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result
         host_config: serde_json::from_value(stored)?,
         ..CreateRequest::default()
     };
-    Ok(containers
-        .configure(&container.id, request, changes_network)
-        .await?)
+    Ok(containers.configure(&container.id, request, changes_network).await?)
 }
 
 pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
@@ -125,9 +123,7 @@ fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
         name: "t",
         value: text.to_owned(),
     })?;
-    Ok(Some(
-        u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds),
-    ))
+    Ok(Some(u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds)))
 }
 
 fn signal(params: &Params) -> Result<Option<i32>, Failure> {

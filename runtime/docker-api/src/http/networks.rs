@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{
-    Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network,
-};
+use berth_engine::{Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network};
 use berth_wire::docker::{
-    IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect,
-    NetworkIpam, NetworkResource, PruneNetworksResponse,
+    IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect, NetworkIpam,
+    NetworkResource, PruneNetworksResponse,
 };
 use http::{Request, StatusCode};
 
@@ -73,9 +71,7 @@ fn check_values(filters: &Filters) -> Result<(), Failure> {
     if let Some(kind) = kinds.find(|kind| !["custom", "builtin"].contains(&kind.as_str())) {
         return Err(FilterError::NetworkType(kind.clone()).into());
     }
-    filters
-        .check_flag("dangling")
-        .map_err(|_| FilterError::Dangling.into())
+    filters.check_flag("dangling").map_err(|_| FilterError::Dangling.into())
 }
 
 fn matches_filters(filters: &Filters, row: &NetworkResource, used: bool) -> bool {
@@ -198,10 +194,7 @@ fn network_resource(view: &NetworkView) -> NetworkResource {
 
 fn row(row: &NetworkRow) -> (String, NetworkContainer) {
     let address = &row.address;
-    let ipv6 = address
-        .endpoint
-        .as_ref()
-        .and_then(|endpoint| endpoint.ipv6.as_ref());
+    let ipv6 = address.endpoint.as_ref().and_then(|endpoint| endpoint.ipv6.as_ref());
     let document = NetworkContainer {
         name: row.name.clone(),
         endpoint_id: address.endpoint_id.clone(),

@@ -71,9 +71,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
         (all || image.names.is_empty())
             && filters.labels(&image.config.labels)
             && filters.without_labels(&image.config.labels)
-            && until.is_none_or(|until| {
-                clock::parse_rfc3339(&image.created).is_some_and(|created| created < until)
-            })
+            && until.is_none_or(|until| clock::parse_rfc3339(&image.created).is_some_and(|created| created < until))
     };
     let (removed, reclaimed) = api.engine.images().prune(should_prune).await?;
     let items: Vec<ImageDeleteItem> = removed.into_iter().map(delete_item).collect();

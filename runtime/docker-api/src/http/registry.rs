@@ -79,9 +79,7 @@ pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
             LayerStage::Failed(message) => layer_message(&layer, &message, plain()),
         },
         PullEvent::Digest(digest) => status(format!("Digest: {digest}")),
-        PullEvent::Done { name, is_new: true } => {
-            status(format!("Status: Downloaded newer image for {name}"))
-        }
+        PullEvent::Done { name, is_new: true } => status(format!("Status: Downloaded newer image for {name}")),
         PullEvent::Done { name, is_new: false } => status(format!("Status: Image is up to date for {name}")),
     }]
 }
@@ -126,10 +124,7 @@ fn push_lines(event: PushEvent) -> Vec<ProgressMessage> {
             vec![layer_message(&layer, text, plain())]
         }
         PushEvent::Done { tag, manifest } => vec![
-            status(format!(
-                "{tag}: digest: {} size: {}",
-                manifest.digest, manifest.size
-            )),
+            status(format!("{tag}: digest: {} size: {}", manifest.digest, manifest.size)),
             ProgressMessage {
                 progress_detail: Some(plain()),
                 aux: Some(json!({ "Tag": tag, "Digest": manifest.digest, "Size": manifest.size })),

@@ -32,9 +32,7 @@ pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: Hangup) -> 
     // Prepare first: errors cannot be reported once the response has started.
     let saving = api.engine.images().prepare_save(names).await?;
     let with = (permit, api.transfers.stall_policy());
-    Ok(archive_response(with, hangup, move |writer| {
-        Ok(saving.write(writer)?)
-    }))
+    Ok(archive_response(with, hangup, move |writer| Ok(saving.write(writer)?)))
 }
 
 pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
@@ -86,9 +84,7 @@ fn progress_messages(event: LoadEvent) -> Vec<ProgressMessage> {
                 return vec![stream(format!("Loaded image ID: {}\n", image.id))];
             }
             let names = names.iter().map(Reference::familiar);
-            names
-                .map(|name| stream(format!("Loaded image: {name}\n")))
-                .collect()
+            names.map(|name| stream(format!("Loaded image: {name}\n"))).collect()
         }
     }
 }

@@ -203,9 +203,7 @@ impl Output {
             return Ok(None);
         };
         let ended = timeout(EXIT_RECORD_TIMEOUT, ended).await;
-        ended.map_err(|_| {
-            io::Error::other("the output was truncated, or the process's exit status is unknown")
-        })?;
+        ended.map_err(|_| io::Error::other("the output was truncated, or the process's exit status is unknown"))?;
         Ok(None)
     }
 
@@ -284,11 +282,7 @@ fn encode_text(framing: Framing, stream: Stream, text: &str) -> Bytes {
 impl Input {
     /// Copies input until EOF or the detach keys. Returns the write half, because dropping it would close the
     /// process's stdin.
-    async fn copy<R: AsyncRead + Unpin>(
-        mut self,
-        mut client: R,
-        detach_tx: oneshot::Sender<()>,
-    ) -> OwnedWriteHalf {
+    async fn copy<R: AsyncRead + Unpin>(mut self, mut client: R, detach_tx: oneshot::Sender<()>) -> OwnedWriteHalf {
         match self.copy_all(&mut client).await {
             Ok(InputEnd::Detached) => {
                 // If the receiver is gone, the output has already ended.
@@ -397,10 +391,7 @@ mod tests {
         running.keeper.write_all(&payload[..9]).await.unwrap();
         running.stop.send_replace(true);
         let message = "the engine is shutting down; the process keeps running without this client";
-        assert_eq!(
-            collect_output(running.output).await,
-            frame(Stream::System, message)
-        );
+        assert_eq!(collect_output(running.output).await, frame(Stream::System, message));
 
         let mut exited = process();
         exited.ended.send(()).unwrap();

@@ -33,9 +33,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
             sample_stats(api, &id, &mut before).await?;
             tokio::time::sleep(INTERVAL).await;
         }
-        return Ok(json(Body::from(line(
-            &sample_stats(api, &id, &mut before).await?,
-        )?)));
+        return Ok(json(Body::from(line(&sample_stats(api, &id, &mut before).await?)?)));
     }
     let (sender, receiver) = mpsc::channel(SAMPLE_QUEUE_CAPACITY);
     let api = Arc::clone(api);
@@ -47,11 +45,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
                 // End the stream: the container was removed or the engine is shutting down.
                 return;
             };
-            if sender
-                .send(Ok::<Bytes, std::io::Error>(document.into()))
-                .await
-                .is_err()
-            {
+            if sender.send(Ok::<Bytes, std::io::Error>(document.into())).await.is_err() {
                 return;
             }
             tokio::select! {
@@ -64,11 +58,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
 }
 
 /// Takes a sample, builds the stats response, and stores the sample in `before` for the next call.
-async fn sample_stats(
-    api: &Arc<Api>,
-    id: &str,
-    before: &mut Option<Sample>,
-) -> Result<ContainerStats, Failure> {
+async fn sample_stats(api: &Arc<Api>, id: &str, before: &mut Option<Sample>) -> Result<ContainerStats, Failure> {
     let containers = api.engine.containers();
     let container = containers.find(id).await?.container;
     if container.run.pid == 0 {
@@ -77,13 +67,7 @@ async fn sample_stats(
     }
     let sample = containers.sample(&container).await?;
     let facts = api.engine.host_info();
-    let document = documents::from_samples(
-        &container,
-        before.as_ref(),
-        &sample,
-        facts.cpus,
-        facts.memory_total,
-    );
+    let document = documents::from_samples(&container, before.as_ref(), &sample, facts.cpus, facts.memory_total);
     *before = Some(sample);
     Ok(document)
 }

@@ -41,9 +41,7 @@ pub(crate) fn version(api: &Arc<Api>) -> ApiResult {
         ("Arch", architecture()),
         ("KernelVersion", kernel.as_str()),
     ];
-    let details = details
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .into();
+    let details = details.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let component = VersionComponent {
         name: "Engine".to_owned(),
         version: identity.version.clone(),
@@ -120,11 +118,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         )]),
         default_runtime: "berth".to_owned(),
         swarm: SwarmInfo {
-            node_id: api
-                .hosts
-                .as_ref()
-                .and_then(|hosts| hosts.host_id())
-                .unwrap_or_default(),
+            node_id: api.hosts.as_ref().and_then(|hosts| hosts.host_id()).unwrap_or_default(),
             // Always `inactive`: docker-compose v1 warns on an active Swarm node and suggests `docker stack`.
             local_node_state: "inactive".to_owned(),
             control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.host_id().is_some()),
@@ -184,9 +178,7 @@ fn kernel() -> String {
 
 /// The distribution's `PRETTY_NAME` from `/etc/os-release`.
 async fn operating_system() -> String {
-    let text = tokio::fs::read_to_string("/etc/os-release")
-        .await
-        .unwrap_or_default();
+    let text = tokio::fs::read_to_string("/etc/os-release").await.unwrap_or_default();
     let name = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }

@@ -44,9 +44,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         let dangling = !used.contains_key(&volume.name);
         filters.any("name", |part| volume.name.contains(part.as_str()))
             && filters.any("driver", |driver| driver == DRIVER)
-            && filters.any("dangling", |value| {
-                matches!(value.as_str(), "true" | "1") == dangling
-            })
+            && filters.any("dangling", |value| matches!(value.as_str(), "true" | "1") == dangling)
             && filters.labels(&volume.labels)
     };
     let volumes = volumes
@@ -88,10 +86,8 @@ pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiRe
 pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiResult {
     let filters = Filters::parse(params.text("filters"), &PRUNE_FILTERS)?;
     let is_true = |word: &String| matches!(word.as_str(), "true" | "1");
-    let all = minor < ANONYMOUS_PRUNE_SINCE_MINOR
-        || filters
-            .values("all")
-            .is_some_and(|values| values.iter().any(is_true));
+    let all =
+        minor < ANONYMOUS_PRUNE_SINCE_MINOR || filters.values("all").is_some_and(|values| values.iter().any(is_true));
     let lacks_excluded_labels = |volume: &Volume| {
         let excluded = filters.values("label!");
         let has = |label: &String| match label.split_once('=') {
@@ -100,9 +96,8 @@ pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiRes
         };
         excluded.is_none_or(|labels| !labels.iter().any(has))
     };
-    let should_prune = |volume: &Volume| {
-        (all || volume.anonymous) && filters.labels(&volume.labels) && lacks_excluded_labels(volume)
-    };
+    let should_prune =
+        |volume: &Volume| (all || volume.anonymous) && filters.labels(&volume.labels) && lacks_excluded_labels(volume);
     let (names, reclaimed) = api.engine.volumes().prune(should_prune).await?;
     let response = PruneVolumesResponse {
         space_reclaimed: reclaimed,
@@ -116,12 +111,7 @@ pub(super) fn volume_resource(api: &Arc<Api>, volume: &Volume) -> VolumeResource
         created_at: clock::render(volume.created),
         driver: DRIVER.to_owned(),
         labels: Some(volume.labels.clone()).filter(|labels| !labels.is_empty()),
-        mountpoint: api
-            .engine
-            .volumes()
-            .data(&volume.name)
-            .to_string_lossy()
-            .into_owned(),
+        mountpoint: api.engine.volumes().data(&volume.name).to_string_lossy().into_owned(),
         name: volume.name.clone(),
         options: Some(volume.options.clone()),
         scope: "local".to_owned(),

@@ -53,12 +53,7 @@ pub(crate) fn set_handshake_headers(headers: &mut HeaderMap, key: HeaderValue) {
     headers.insert(header::SEC_WEBSOCKET_KEY, key);
 }
 
-pub(crate) async fn attach(
-    api: &Arc<Api>,
-    id: &str,
-    params: &Params,
-    mut request: Request<Body>,
-) -> ApiResult {
+pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut request: Request<Body>) -> ApiResult {
     let accept = key(request.headers()).map(|key| derive_accept_key(key.as_bytes()));
     let accept = accept.and_then(|accept| HeaderValue::try_from(accept).ok());
     let accept = accept.ok_or(Failure::WebSocket)?;

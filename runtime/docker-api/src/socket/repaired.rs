@@ -78,11 +78,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let with_body = if self.is_upgraded { None } else { with_words(bytes) };
         let Some(with_body) = with_body else {
             let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;

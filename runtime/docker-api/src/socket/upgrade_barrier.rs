@@ -52,9 +52,7 @@ impl UpgradeBarrier {
             return Poll::Ready(());
         };
         // Do not wait if the kernel cannot report the number of unread bytes.
-        while berth_exec::unread(&self.stream).is_ok_and(|bytes| bytes > 0)
-            && since.elapsed() < CLIENT_READ_TIMEOUT
-        {
+        while berth_exec::unread(&self.stream).is_ok_and(|bytes| bytes > 0) && since.elapsed() < CLIENT_READ_TIMEOUT {
             if poll_timer.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
             }
@@ -85,11 +83,7 @@ impl AsyncRead for UpgradeBarrier {
 }
 
 impl AsyncWrite for UpgradeBarrier {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         std::task::ready!(self.poll_read_by_client(context));
         let written = std::task::ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
         self.on_write(bytes);

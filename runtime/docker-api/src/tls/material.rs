@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_tls::{
-    CaClientVerifier, FileError, NamedFileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS,
-    provider,
+    CaClientVerifier, FileError, NamedFileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS, provider,
 };
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;

@@ -24,8 +24,7 @@ pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String,
     }
     let directory = directory.join(CONTEXTS_DIR);
     fs::rename(sent, &directory)?;
-    let index =
-        Root::at(&directory)?.read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
+    let index = Root::at(&directory)?.read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
     parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
 
@@ -46,9 +45,7 @@ impl Builder {
             fs::create_dir_all(&path)?;
             return Ok(path);
         }
-        Err(Failure::NoSuchThing(format!(
-            "the context {number} is not a directory"
-        )))
+        Err(Failure::NoSuchThing(format!("the context {number} is not a directory")))
     }
 
     /// Builds an image containing only the files of a named context.

@@ -115,8 +115,5 @@ fn owner_of(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), 
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let (user, default_group) = find(user).unwrap_or_default();
     let group = find(&format!("0:{group}")).ok().filter(|_| !group.is_empty());
-    Ok((
-        (user, group.map_or(default_group, |(_, group)| group)),
-        Some(unknown),
-    ))
+    Ok(((user, group.map_or(default_group, |(_, group)| group)), Some(unknown)))
 }

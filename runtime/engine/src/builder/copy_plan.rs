@@ -57,15 +57,15 @@ impl StageBuild<'_> {
         let mut args = self.expanded_args(instruction)?;
         let target = args.pop().filter(|_| !args.is_empty());
         let target = target.ok_or_else(|| {
-            let reason = "requires at least two arguments, but only one was provided. Destination could not be determined.";
+            let reason =
+                "requires at least two arguments, but only one was provided. Destination could not be determined.";
             failed(reason.to_owned())
         })?;
         let heredocs = self.write_heredocs(instruction)?;
         args.retain(|arg| !arg.starts_with("<<"));
         let is_add = instruction.keyword == Keyword::Add;
-        let (urls, args): (Vec<String>, Vec<String>) = args
-            .into_iter()
-            .partition(|arg| is_url(arg) || is_repository(arg));
+        let (urls, args): (Vec<String>, Vec<String>) =
+            args.into_iter().partition(|arg| is_url(arg) || is_repository(arg));
         if let Some(url) = urls.iter().find(|url| !is_add || is_repository(url)) {
             let reason = if is_add {
                 "git repositories are not supported"
@@ -83,8 +83,7 @@ impl StageBuild<'_> {
         let mode = self.flag(instruction, "chmod")?;
         let excludes = (!patterns.is_empty()).then(|| IgnoreRules::parse(&patterns.join("\n")));
         let excludes = excludes.transpose();
-        let excludes =
-            excludes.map_err(|error| failed(format!("--exclude={}: {}", error.text, error.reason)))?;
+        let excludes = excludes.map_err(|error| failed(format!("--exclude={}: {}", error.text, error.reason)))?;
         let mut plan = CopyPlan {
             sources: Vec::new(),
             target: resolve_target(&self.built.draft.config().working_dir, &target),
@@ -99,10 +98,7 @@ impl StageBuild<'_> {
         for url in &urls {
             let checksum = self.flag(instruction, "checksum")?;
             let into_directory = plan.target.ends_with('/');
-            let mut found = self
-                .builder
-                .download(url, checksum.as_deref(), into_directory)
-                .await?;
+            let mut found = self.builder.download(url, checksum.as_deref(), into_directory).await?;
             found.never_unpack = bool_flag(instruction, "unpack") != Some(true);
             plan.sources.push(found);
         }
@@ -162,11 +158,7 @@ impl StageBuild<'_> {
     }
 
     /// Resolves `--from` to a stage or an image.
-    pub(super) async fn resolve_from(
-        &self,
-        from: &str,
-        instruction: &Instruction,
-    ) -> Result<BuiltStage, Failure> {
+    pub(super) async fn resolve_from(&self, from: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
         let stage = self.builder.stages.find_before(from, self.index);
         match stage.and_then(|index| self.done.get(&index)) {
             Some(built) => Ok(built.clone()),
@@ -188,9 +180,7 @@ impl StageBuild<'_> {
             return Ok(Arc::new(Root::at(&self.builder.context)?));
         };
         let is_stage = self.builder.stages.find_before(from, self.index).is_some();
-        if let Some(NamedContext::Folder(directory)) =
-            self.builder.request.context(from).filter(|_| !is_stage)
-        {
+        if let Some(NamedContext::Folder(directory)) = self.builder.request.context(from).filter(|_| !is_stage) {
             return Ok(Arc::new(Root::at(&self.builder.context_dir(directory)?)?));
         }
         let built = self.resolve_from(from, instruction).await?;

@@ -51,9 +51,7 @@ impl Builder {
     ) -> Result<ResolvedSource, Failure> {
         let failed = |reason: String| Failure::NoSuchThing(reason);
         if let Some(checksum) = checksum.filter(|checksum| !checksum.starts_with("sha256:")) {
-            return Err(failed(format!(
-                "--checksum={checksum}: only sha256: is supported"
-            )));
+            return Err(failed(format!("--checksum={checksum}: only sha256: is supported")));
         }
         let fetching = async {
             let file = self.engine.registries().download(url, MAX_DOWNLOAD_BYTES).await;
@@ -83,10 +81,7 @@ impl Builder {
     async fn save_download(&self, url: &str, file: WebFile, path: &Path) -> Result<String, Failure> {
         let modified = file.modified.as_deref().and_then(parse_http_date);
         let (reader, path) = (file.into_reader(), path.to_owned());
-        let written = self
-            .engine
-            .actions
-            .blocking(move || write(reader, &path, modified));
+        let written = self.engine.actions.blocking(move || write(reader, &path, modified));
         written
             .await?
             .map_err(|error| Failure::NoSuchThing(format!("{url}: {error}")))
@@ -97,9 +92,7 @@ fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Resul
     let mut writer = DigestWriter::new(File::create(path)?);
     loop {
         check_free_space(File::open(path)?)?;
-        if io::copy(&mut (&mut reader).take(SPACE_CHECK_INTERVAL_BYTES), &mut writer)?
-            < SPACE_CHECK_INTERVAL_BYTES
-        {
+        if io::copy(&mut (&mut reader).take(SPACE_CHECK_INTERVAL_BYTES), &mut writer)? < SPACE_CHECK_INTERVAL_BYTES {
             break;
         }
     }
@@ -119,9 +112,8 @@ fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Resul
 
 /// Parses an HTTP date such as `Tue, 05 Mar 2024 10:00:00 GMT` into Unix seconds.
 fn parse_http_date(text: &str) -> Option<i64> {
-    let format = format_description!(
-        "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
-    );
+    let format =
+        format_description!("[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
     let time = PrimitiveDateTime::parse(text, &format).ok()?;
     Some(time.assume_utc().unix_timestamp())
 }
@@ -139,16 +131,9 @@ mod tests {
             ("a.git", false, false),
             ("http", false, false),
         ] {
-            assert_eq!(
-                (is_url(source), is_repository(source)),
-                (url, repository),
-                "{source}"
-            );
+            assert_eq!((is_url(source), is_repository(source)), (url, repository), "{source}");
         }
-        assert_eq!(
-            parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"),
-            Some(1_709_632_800)
-        );
+        assert_eq!(parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"), Some(1_709_632_800));
         assert_eq!(parse_http_date("yesterday"), None);
     }
 }

@@ -146,9 +146,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
     };
     let id = flag.option(&["id", "source", "src"]).unwrap_or_default();
     let id = Path::new(id).file_name().unwrap_or_default().to_string_lossy();
-    let target = flag
-        .option(&["target", "dst", "destination"])
-        .map(ToOwned::to_owned);
+    let target = flag.option(&["target", "dst", "destination"]).map(ToOwned::to_owned);
     flag.target = match target {
         Some(target) if !target.is_empty() => target,
         // SSH mounts and `env` secrets need no target path.
@@ -279,9 +277,7 @@ impl StageBuild<'_> {
         let path = context.join(source.strip_prefix("/").unwrap_or(&source));
         if from.is_none() && is_read_only(flag, true) {
             // Symlinks must not escape the build context.
-            let real = fs::canonicalize(&path)
-                .ok()
-                .filter(|real| real.starts_with(&context));
+            let real = fs::canonicalize(&path).ok().filter(|real| real.starts_with(&context));
             return real.ok_or_else(|| missing(&source));
         }
         let root = self.source_root(from, instruction).await?;

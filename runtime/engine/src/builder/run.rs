@@ -45,12 +45,7 @@ impl Command {
 
     /// Adds the digests of mounted files to the cache key.
     pub(super) fn add_to_key(&mut self, digests: &[String]) {
-        self.key = digest_of(
-            [digests, std::slice::from_ref(&self.key)]
-                .concat()
-                .join(" ")
-                .as_bytes(),
-        );
+        self.key = digest_of([digests, std::slice::from_ref(&self.key)].concat().join(" ").as_bytes());
     }
 
     pub(super) fn mounts(&self) -> &Mounts {
@@ -97,11 +92,7 @@ impl Drop for StepContainer {
             if let Err(error) = engine.containers().change(&id, REMOVAL).await {
                 tracing::warn!(container = id, %error, "cannot remove intermediate container");
             }
-            engine
-                .actions
-                .shared
-                .images
-                .unregister_temporary_image(&temp_image);
+            engine.actions.shared.images.unregister_temporary_image(&temp_image);
         });
     }
 }
@@ -114,9 +105,7 @@ impl StageBuild<'_> {
         };
         for (name, value) in &instruction.flags {
             match (name.as_str(), value.as_deref()) {
-                ("mount", _)
-                | ("network", Some("default" | "none" | "host"))
-                | ("security", Some("sandbox")) => {}
+                ("mount", _) | ("network", Some("default" | "none" | "host")) | ("security", Some("sandbox")) => {}
                 ("network" | "security", value) => {
                     let value = value.unwrap_or_default();
                     return Err(failed(format!("--{name}={value} is not supported")));
@@ -133,10 +122,7 @@ impl StageBuild<'_> {
                     (self.shell(&document.content), None)
                 }
             }
-            (None, documents) => (
-                self.shell(&with_heredocs(&instruction.arguments, documents)),
-                None,
-            ),
+            (None, documents) => (self.shell(&with_heredocs(&instruction.arguments, documents)), None),
         };
         let image_config = self.built.draft.config();
         let (defined, silent) = self.variables.run_environment(&image_config.env);
@@ -172,11 +158,7 @@ impl StageBuild<'_> {
     }
 
     /// Runs a command and commits its changes as a layer.
-    pub(super) async fn run(
-        &self,
-        instruction: &Instruction,
-        command: Command,
-    ) -> Result<Option<BuiltLayer>, Failure> {
+    pub(super) async fn run(&self, instruction: &Instruction, command: Command) -> Result<Option<BuiltLayer>, Failure> {
         let failed = |error: Failure| -> Failure {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, error).into()
         };
@@ -242,11 +224,7 @@ impl StageBuild<'_> {
         Ok(layer)
     }
 
-    async fn container(
-        &self,
-        instruction: &Instruction,
-        command: &Command,
-    ) -> Result<StepContainer, Failure> {
+    async fn container(&self, instruction: &Instruction, command: &Command) -> Result<StepContainer, Failure> {
         let engine = &self.builder.engine;
         let image_config = self.built.draft.config();
         // Omit exposed ports, so that the container is not registered for service discovery.
@@ -279,11 +257,7 @@ impl StageBuild<'_> {
             config: ContainerConfig {
                 image: temp_image.clone(),
                 cmd: Some(Words(command.args.clone())),
-                env: [
-                    command.environment.clone(),
-                    self.secret_variables(&command.mounts)?,
-                ]
-                .concat(),
+                env: [command.environment.clone(), self.secret_variables(&command.mounts)?].concat(),
                 labels: [(STEP_LABEL.to_owned(), String::new())].into(),
                 ..ContainerConfig::default()
             },
@@ -299,11 +273,7 @@ impl StageBuild<'_> {
                 is_removed: false,
             }),
             Err(error) => {
-                engine
-                    .actions
-                    .shared
-                    .images
-                    .unregister_temporary_image(&temp_image);
+                engine.actions.shared.images.unregister_temporary_image(&temp_image);
                 Err(error)
             }
         }

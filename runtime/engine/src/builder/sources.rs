@@ -109,12 +109,7 @@ pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Optio
 }
 
 /// Expands a glob pattern under a directory. If `recursive`, `**` matches any number of directories.
-fn expand_glob(
-    root: &Arc<Root>,
-    from: PathBuf,
-    pattern: &str,
-    recursive: bool,
-) -> Result<Vec<PathBuf>, Failure> {
+fn expand_glob(root: &Arc<Root>, from: PathBuf, pattern: &str, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     let mut found = vec![from];
     let parts = clean(&Path::new("/").join(pattern));
     for part in parts.iter().skip(1) {

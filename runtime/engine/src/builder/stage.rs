@@ -93,11 +93,7 @@ impl<'a> StageBuild<'a> {
 
     /// The `ARG` and `ENV` variables available for expansion.
     pub(super) fn scope(&self) -> Vec<String> {
-        [
-            self.variables.stage_args(),
-            self.built.draft.config().env.as_slice(),
-        ]
-        .concat()
+        [self.variables.stage_args(), self.built.draft.config().env.as_slice()].concat()
     }
 
     /// Executes an instruction, or reuses its cached result.
@@ -116,9 +112,7 @@ impl<'a> StageBuild<'a> {
             None
         } else {
             let key = key.clone();
-            actions
-                .with_images(move |images| Ok(images.cached_step(&key)))
-                .await?
+            actions.with_images(move |images| Ok(images.cached_step(&key))).await?
         };
         if let Some(draft) = cached {
             self.builder.emit(BuildEvent::Cached).await?;
@@ -130,16 +124,10 @@ impl<'a> StageBuild<'a> {
             self.cache_entries
                 .push((self.built.key.clone(), self.built.draft.clone()));
         }
-        self.builder
-            .emit(BuildEvent::StepImage(self.built.draft.id()))
-            .await
+        self.builder.emit(BuildEvent::StepImage(self.built.draft.id())).await
     }
 
-    async fn run_action(
-        &self,
-        instruction: &Instruction,
-        work: StepAction,
-    ) -> Result<Option<BuiltLayer>, Failure> {
+    async fn run_action(&self, instruction: &Instruction, work: StepAction) -> Result<Option<BuiltLayer>, Failure> {
         let actions = self.builder.engine.actions.clone();
         let draft = self.built.draft.clone();
         let done = match work {
@@ -245,12 +233,7 @@ impl<'a> StageBuild<'a> {
     /// Warns if an instruction's arguments expand to nothing.
     async fn warn_if_empty(&self, instruction: &Instruction) -> Result<(), Failure> {
         let applies = [Keyword::Expose, Keyword::User, Keyword::Workdir].contains(&instruction.keyword);
-        if applies
-            && self
-                .split_args(instruction)?
-                .iter()
-                .all(|arg| arg.trim().is_empty())
-        {
+        if applies && self.split_args(instruction)?.iter().all(|arg| arg.trim().is_empty()) {
             let (file, line) = (self.builder.dockerfile_name(), instruction.line);
             let note = format!("[Warning] {file}:{line}: {instruction}: the variable is empty");
             self.builder.emit(BuildEvent::Note(note)).await?;
@@ -258,12 +241,7 @@ impl<'a> StageBuild<'a> {
         Ok(())
     }
 
-    fn set_command(
-        &mut self,
-        config: &mut ImageConfig,
-        text: &str,
-        instruction: &Instruction,
-    ) -> Result<(), Failure> {
+    fn set_command(&mut self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
         if instruction.arguments.is_empty() {
             // Without arguments, run the bare shell (no `-c`).
             let mut shell = self.shell("");
@@ -281,12 +259,7 @@ impl<'a> StageBuild<'a> {
     }
 
     fn change(&self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
-        let changed = change_config(
-            config,
-            text,
-            self.variables.stage_args(),
-            self.builder.stages.escape,
-        );
+        let changed = change_config(config, text, self.variables.stage_args(), self.builder.stages.escape);
         changed.map_err(|error| self.failed(instruction, error))
     }
 

@@ -321,9 +321,7 @@ impl Actions {
     pub(crate) fn send_log(&self, container: &Arc<Container>, run: watch::Receiver<RunState>) {
         if LogTarget::for_container(container).is_some() {
             let log = self.paths(&container.id).log.into();
-            self.shared
-                .runtime
-                .spawn(forward_log(Arc::clone(container), log, run));
+            self.shared.runtime.spawn(forward_log(Arc::clone(container), log, run));
         }
     }
 }

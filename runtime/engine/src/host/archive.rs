@@ -56,11 +56,7 @@ pub(crate) struct PathInContainer {
 
 impl Actions {
     /// Resolves a container path to the root that holds it.
-    pub(crate) fn resolve_path(
-        &self,
-        held: &HeldContainer,
-        requested: &str,
-    ) -> Result<PathInContainer, Failure> {
+    pub(crate) fn resolve_path(&self, held: &HeldContainer, requested: &str) -> Result<PathInContainer, Failure> {
         let container = &held.container;
         let (path, follow, archive_name) = parse_path(requested);
         let parent = path.parent().unwrap_or(&path).to_owned();
@@ -74,8 +70,7 @@ impl Actions {
             _ => None,
         });
         let mount = containing_mount(container, &path).filter(|_| container.run.status != Status::Running);
-        let (root, path) = match itself.and_then(|name| Some((managed.take()?.0, Path::new("/").join(name))))
-        {
+        let (root, path) = match itself.and_then(|name| Some((managed.take()?.0, Path::new("/").join(name)))) {
             Some((root, path)) => (Arc::new(root), path),
             None => match mount
                 .map(|mount| open_mount_source(&self.shared.volumes, mount, &path))
@@ -123,12 +118,8 @@ impl Actions {
     pub(crate) fn read_only_error(&self, container: &Container, requested: &str) -> Option<Failure> {
         let (path, ..) = parse_path(requested);
         match containing_mount(container, &path) {
-            Some(mount) if mount.flags.read_only => {
-                Some(Failure::ReadOnly("mounted volume is marked read-only"))
-            }
-            None if container.spec.readonly_rootfs => {
-                Some(Failure::ReadOnly("container rootfs is marked read-only"))
-            }
+            Some(mount) if mount.flags.read_only => Some(Failure::ReadOnly("mounted volume is marked read-only")),
+            None if container.spec.readonly_rootfs => Some(Failure::ReadOnly("container rootfs is marked read-only")),
             Some(_) | None => None,
         }
     }
@@ -161,12 +152,7 @@ impl Actions {
     }
 
     /// Writes the container's rootfs as a tar archive, excluding mounts. `root` comes from [`Actions::root_of`].
-    pub(crate) fn export(
-        &self,
-        held: &HeldContainer,
-        root: &Root,
-        writer: &mut dyn Write,
-    ) -> Result<(), Failure> {
+    pub(crate) fn export(&self, held: &HeldContainer, root: &Root, writer: &mut dyn Write) -> Result<(), Failure> {
         let Some(directory) = root.directory(Path::new("/"))? else {
             return Err(Failure::NoSuchContainer(held.container.id.clone()));
         };
@@ -246,14 +232,7 @@ impl PathInContainer {
             let managed = self.managed.iter().flat_map(|(_, files)| files);
             let skip: Vec<&[u8]> = managed.map(|(relative, _)| relative.as_bytes()).collect();
             let archive_name = self.archive_name.as_bytes();
-            berth_images::pack_directory(
-                directory,
-                archive_name,
-                PackMode::Everything,
-                &skip,
-                self.ids,
-                writer,
-            )?;
+            berth_images::pack_directory(directory, archive_name, PackMode::Everything, &skip, self.ids, writer)?;
             self.pack_managed_files(writer)?;
         } else {
             let (parent, name) = self.root.parent(&self.path)?.ok_or_else(|| self.missing())?;
@@ -284,10 +263,7 @@ impl PathInContainer {
             ids: self.ids,
             ..options
         };
-        let found = self
-            .root
-            .metadata(&self.path, true)?
-            .ok_or_else(|| self.missing())?;
+        let found = self.root.metadata(&self.path, true)?.ok_or_else(|| self.missing())?;
         if found.kind() != FileType::Directory {
             return Err(Failure::NotADirectory);
         }

@@ -32,11 +32,7 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
     if keepers.iter().any(|keeper| keeper.directory() == requested) {
         return requested;
     }
-    let file_id = |path: &Path| {
-        fs::metadata(path)
-            .map(|metadata| (metadata.dev(), metadata.ino()))
-            .ok()
-    };
+    let file_id = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     let own = file_id(data_dir);
     let is_ours = |keeper: &&RunningKeeper| {
         let owner = fs::read(keeper.path_in_root(&keeper.directory().join(OWNER_FILE))).ok();
@@ -57,11 +53,7 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
 ///
 /// # Errors
 /// The first conflicting resource and the engine that holds it.
-pub(crate) fn check(
-    own: &HostResources,
-    keeper_dir: &Path,
-    keepers: &[RunningKeeper],
-) -> Result<(), EngineError> {
+pub(crate) fn check(own: &HostResources, keeper_dir: &Path, keepers: &[RunningKeeper]) -> Result<(), EngineError> {
     for keeper in keepers {
         let directory = keeper.path_in_root(keeper.directory());
         if is_same_file(&directory, keeper_dir) || keeper.has_deleted_socket_in(keeper_dir) {
@@ -217,21 +209,14 @@ pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError
 ///
 /// # Errors
 /// The first running container that belongs to another data directory.
-fn check_ownership(
-    data_dir: &Path,
-    keeper_dir: &Path,
-    adopted: &[AdoptedContainer],
-) -> Result<(), EngineError> {
+fn check_ownership(data_dir: &Path, keeper_dir: &Path, adopted: &[AdoptedContainer]) -> Result<(), EngineError> {
     let previous = fs::read(keeper_dir.join(OWNER_FILE)).ok();
     let previous = previous.map(|path| PathBuf::from(OsString::from_vec(path)));
     let previous = previous.filter(|previous| previous != data_dir);
     let running = |adopted: &&AdoptedContainer| adopted.exit.is_none() && adopted.parent_container.is_none();
     for container in adopted.iter().filter(running) {
         let is_in = |data: &Path| data.join("containers").join(&container.id).exists();
-        if let Some(path) = previous
-            .as_ref()
-            .filter(|previous| !is_in(data_dir) && is_in(previous))
-        {
+        if let Some(path) = previous.as_ref().filter(|previous| !is_in(data_dir) && is_in(previous)) {
             return Err(EngineError::ForeignContainer {
                 id: container.id.clone(),
                 path: path.clone(),

@@ -111,8 +111,8 @@ impl Directories {
     }
 
     fn names(&self) -> BTreeSet<String> {
-        let entries = fs::read_dir(&self.root)
-            .inspect_err(|error| tracing::error!(%error, "cannot list container directories"));
+        let entries =
+            fs::read_dir(&self.root).inspect_err(|error| tracing::error!(%error, "cannot list container directories"));
         let entries = entries.into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.collect()
@@ -184,12 +184,7 @@ mod tests {
         directories.hide("one").expect("hidden already");
         directories.erase("one", true).expect("emptied");
         assert_eq!(hidden(), ["one"]);
-        assert_eq!(
-            fs::read_dir(temp_dir.path().join(".one"))
-                .expect("a list")
-                .count(),
-            0
-        );
+        assert_eq!(fs::read_dir(temp_dir.path().join(".one")).expect("a list").count(), 0);
         directories.erase("one", false).expect("erased");
         assert!(hidden().is_empty());
     }

@@ -56,11 +56,7 @@ impl Download {
     pub(crate) fn open(path: &Path, size: u64) -> io::Result<(Self, DownloadReader, DownloadWriter, u64)> {
         /// Owner-only.
         const MODE: u32 = 0o600;
-        let file = OpenOptions::new()
-            .append(true)
-            .create(true)
-            .mode(MODE)
-            .open(path)?;
+        let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
         file.lock()?;
         let mut length = file.metadata()?.len();
         if length > size {
@@ -124,13 +120,7 @@ impl Read for DownloadReader {
             match &state.result {
                 Some(Ok(())) => return Ok(0),
                 Some(Err(reason)) => return Err(io::Error::other(reason.clone())),
-                None => {
-                    state = self
-                        .shared
-                        .changed
-                        .wait(state)
-                        .unwrap_or_else(PoisonError::into_inner)
-                }
+                None => state = self.shared.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
             }
         }
         drop(state);

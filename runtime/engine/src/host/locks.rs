@@ -95,10 +95,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         Err(error) => return Err(failed(error.into())),
     }
     // The lock is valid even if a full disk prevents writing the PID.
-    drop(
-        file.set_len(0)
-            .and_then(|()| writeln!(file, "{}", std::process::id())),
-    );
+    drop(file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())));
     Ok(file)
 }
 

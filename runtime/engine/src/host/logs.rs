@@ -189,9 +189,7 @@ async fn wait_for_capacity<'a, T>(
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Converts log records to client output in batches.
@@ -269,8 +267,7 @@ impl LogReader {
         let mut out = Vec::new();
         if lines > 0 {
             let are = if lines == 1 { "line is" } else { "lines are" };
-            let text =
-                format!("berth: {lines} {are} missing here: the log removed them before they were read\n");
+            let text = format!("berth: {lines} {are} missing here: the log removed them before they were read\n");
             self.frame(Stream::Stderr, clock::now(), &text, &mut out);
         }
         Batch {

@@ -55,9 +55,6 @@ mod tests {
         let own = i64::from(std::process::id());
         assert!(share_network(own, own) && !share_network(own, 0));
         let first = age(1).expect("PID 1 exists");
-        assert!(
-            age(std::process::id()).is_some_and(|own| own <= first),
-            "{first:?}"
-        );
+        assert!(age(std::process::id()).is_some_and(|own| own <= first), "{first:?}");
     }
 }

@@ -8,8 +8,7 @@ pub(crate) fn random_bytes() -> [u8; 32] {
     let mut filled = 0;
     while filled < bytes.len() {
         // The kernel's generator is ready by the time a daemon runs; an interrupted call is repeated.
-        filled +=
-            rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()).unwrap_or(0);
+        filled += rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()).unwrap_or(0);
     }
     bytes
 }

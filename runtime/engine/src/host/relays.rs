@@ -56,9 +56,7 @@ impl Relays {
     /// Starts forwarding these sockets to ports of `target`.
     pub(crate) fn serve(&self, container: &str, target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
-        let task = self
-            .runtime
-            .spawn(serve(target, sockets, self.slots.clone(), stopped));
+        let task = self.runtime.spawn(serve(target, sockets, self.slots.clone(), stopped));
         // Replacing an entry drops and thereby stops any previous relay.
         self.running()
             .insert(container.to_owned(), Relay { target, stop, task });
@@ -90,12 +88,7 @@ impl Relays {
 }
 
 /// Serves all sockets until the sender is dropped.
-async fn serve(
-    target: Ipv4Addr,
-    sockets: Vec<(u16, RelaySocket)>,
-    slots: RelaySlots,
-    stopped: watch::Receiver<()>,
-) {
+async fn serve(target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, slots: RelaySlots, stopped: watch::Receiver<()>) {
     let mut all = JoinSet::new();
     for (port, socket) in sockets {
         let (target, slots, stopped) = (SocketAddr::from((target, port)), slots.clone(), stopped.clone());

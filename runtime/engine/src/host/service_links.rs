@@ -44,9 +44,7 @@ impl ServiceLinks {
     /// The ports of a service; none if there is no such service.
     pub(crate) fn ports(&self, service: &str) -> Vec<(u16, Protocol)> {
         let services = self.services.as_ref();
-        services
-            .map(|services| services.ports(service))
-            .unwrap_or_default()
+        services.map(|services| services.ports(service)).unwrap_or_default()
     }
 
     /// Starts proxying a container's service links.

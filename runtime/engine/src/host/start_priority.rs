@@ -160,10 +160,7 @@ mod tests {
             drop(first);
             let early = receiver.recv_timeout(MAX_PAUSE / 2);
             // On a busy machine the pause budget may have run out.
-            assert!(
-                early.is_err() || started.elapsed() > MAX_PAUSE,
-                "it did not pause"
-            );
+            assert!(early.is_err() || started.elapsed() > MAX_PAUSE, "it did not pause");
             drop(last);
             if early.is_err() {
                 receiver.recv().unwrap();

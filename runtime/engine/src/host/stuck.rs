@@ -98,10 +98,7 @@ fn blocking_file(thread: &Path) -> Option<PathBuf> {
         SyscallTarget::Descriptor(number) => fs::read_link(thread.join("fd").join(number.to_string())).ok(),
         SyscallTarget::Path { directory, address } => {
             let mut bytes = vec![0; PATH_MAX];
-            let count = File::open(thread.join("mem"))
-                .ok()?
-                .read_at(&mut bytes, address)
-                .ok()?;
+            let count = File::open(thread.join("mem")).ok()?.read_at(&mut bytes, address).ok()?;
             let end = bytes[..count].iter().position(|byte| *byte == 0)?;
             let path = PathBuf::from(std::str::from_utf8(&bytes[..end]).ok()?);
             let from = match directory {
@@ -167,8 +164,7 @@ mod tests {
 
     #[test]
     fn parses_syscall_targets() {
-        let line =
-            |call: libc::c_long, arguments: &str| format!("{call} {arguments} 0x0 0x0 0x0 0x7ffd 0x7f01\n");
+        let line = |call: libc::c_long, arguments: &str| format!("{call} {arguments} 0x0 0x0 0x0 0x7ffd 0x7f01\n");
         for (line, expected) in [
             (
                 line(libc::SYS_write, "0x3 0x5581 0x10"),

@@ -139,10 +139,7 @@ mod tests {
             async move { slots.acquire().await.is_ok() }
         });
         assert!(times_out(&stall_policy).await);
-        assert!(
-            stall_policy.wait(async {}).await.is_ok(),
-            "an active client timed out"
-        );
+        assert!(stall_policy.wait(async {}).await.is_ok(), "an active client timed out");
         drop(permit);
         assert!(next.await.unwrap());
         assert!(!times_out(&stall_policy).await);
@@ -152,8 +149,7 @@ mod tests {
     async fn stalled_client_times_out_only_when_start_is_waiting() {
         let views = RootfsLocks::default();
         let view = Arc::new(views.lock_shared("a").await);
-        let stall_policy =
-            with_short_timeouts(TransferSlots::new(1).stall_policy_with(Arc::downgrade(&view)));
+        let stall_policy = with_short_timeouts(TransferSlots::new(1).stall_policy_with(Arc::downgrade(&view)));
         assert!(!times_out(&stall_policy).await, "timed out without a waiter");
         let start = async { drop(views.lock_exclusive("a").await) };
         let reader = async {

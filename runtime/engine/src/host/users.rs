@@ -31,9 +31,7 @@ pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
 ///
 /// # Errors
 /// If the host lacks a required feature.
-pub(crate) fn probe_host(
-    config: &EngineConfig,
-) -> Result<(Arc<HostFeatures>, Option<UserRemap>), EngineError> {
+pub(crate) fn probe_host(config: &EngineConfig) -> Result<(Arc<HostFeatures>, Option<UserRemap>), EngineError> {
     let mut host_info = berth_exec::detect_host_info().map_err(EngineError::Host)?;
     host_info.users = config.users;
     // Resolve symlinks, since mounts appear under the real path.

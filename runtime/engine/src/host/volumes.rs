@@ -256,11 +256,7 @@ impl Volumes {
     /// Populates an empty volume: `copy` writes into the given directory and returns whether it had a source.
     /// Concurrent callers are serialized, and only the first copies. A crash leaves the volume empty or is
     /// completed later.
-    pub(crate) fn populate(
-        &self,
-        name: &str,
-        copy: impl FnOnce(OwnedFd) -> io::Result<bool>,
-    ) -> io::Result<()> {
+    pub(crate) fn populate(&self, name: &str, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
         let has_mount_options = self.get(name).is_some_and(|volume| !volume.options.is_empty());
         self.locks.with_lock(name, || {
             if has_mount_options {
@@ -372,20 +368,13 @@ mod tests {
         assert!(!temp_dir.path().join(".half").exists());
         // Simulate an engine that stopped before deleting a removed volume's files.
         drop(volumes.remove("data").expect("taken"));
-        volumes
-            .ensure("data", (&labels, &none), false)
-            .expect("recreated");
+        volumes.ensure("data", (&labels, &none), false).expect("recreated");
         fs::write(volumes.data("data").join("file"), "12345").expect("written");
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).expect("opened again");
         let removed = volumes.remove("data").expect("taken beside the other");
         volumes.sweep();
-        assert!(
-            volumes
-                .ensure("data", (&labels, &none), false)
-                .expect("recreated")
-                .1
-        );
+        assert!(volumes.ensure("data", (&labels, &none), false).expect("recreated").1);
         assert_eq!(removed.erase(), 5);
         let all = volumes.remove_all(&volumes.list());
         assert!(volumes.list().is_empty());

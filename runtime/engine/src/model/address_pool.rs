@@ -62,9 +62,7 @@ impl TakenSubnets {
     pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
         let (first, last) = span(subnet);
         let count = self.spans.partition_point(|(other, _)| *other <= last);
-        self.spans[..count]
-            .last()
-            .is_some_and(|(_, highest)| *highest >= first)
+        self.spans[..count].last().is_some_and(|(_, highest)| *highest >= first)
     }
 }
 
@@ -147,11 +145,7 @@ mod tests {
     fn pools_use_dockerd_syntax() {
         let pool: AddressPool = "base=10.201.7.0/16,size=24".parse().expect("a pool");
         assert_eq!(pool.to_string(), "base=10.201.0.0/16,size=24");
-        let subnets: Vec<_> = pool
-            .subnets(254)
-            .take(3)
-            .map(|(first, _)| first.to_string())
-            .collect();
+        let subnets: Vec<_> = pool.subnets(254).take(3).map(|(first, _)| first.to_string()).collect();
         assert_eq!(subnets, ["10.201.254.0", "10.201.255.0", "10.201.0.0"]);
         assert_eq!(pool.subnets(0).count(), 256);
         for invalid in [

@@ -33,17 +33,13 @@ impl Dependencies {
                 labels.get(PROJECT_LABEL).is_some_and(|name| name == project)
                     && labels.get(SERVICE_LABEL).is_some_and(|name| name == service)
             };
-            all.clone()
-                .filter(matches)
-                .map(|other| other.id.clone())
-                .collect()
+            all.clone().filter(matches).map(|other| other.id.clone()).collect()
         })
     }
 
     /// The label has `SERVICE_LABEL:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
     fn read(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
-        let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL))
-        else {
+        let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL)) else {
             return Self::default();
         };
         let mut found = Vec::new();
@@ -106,9 +102,7 @@ mod tests {
 
     fn read(depends_on: &str) -> String {
         let labels = [(DEPENDS_ON_LABEL, depends_on), (PROJECT_LABEL, "shop")];
-        let labels = labels
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into();
+        let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let ids = |project: &str, service: &str| match service {
             "web" => vec![format!("{project}-1"), format!("{project}-2")],
             "db" => vec!["db".to_owned()],

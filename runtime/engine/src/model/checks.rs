@@ -97,20 +97,13 @@ impl LabelChecks {
                 let at = value.find('/').unwrap_or(value.len());
                 let (within, rest) = value.split_at(at);
                 let within = duration(within)?;
-                let path = path(if rest.is_empty() {
-                    DEFAULT_HEARTBEAT_FILE
-                } else {
-                    rest
-                })?;
+                let path = path(if rest.is_empty() { DEFAULT_HEARTBEAT_FILE } else { rest })?;
                 self.probes.push(Probe::HeartbeatFile { within, path });
             }
             "interval" => self.interval = Some(duration(value)?),
             "timeout" => self.timeout = Some(duration(value)?),
             "retries" => {
-                let retries = value
-                    .parse::<i64>()
-                    .ok()
-                    .filter(|retries| (1..=1000).contains(retries));
+                let retries = value.parse::<i64>().ok().filter(|retries| (1..=1000).contains(retries));
                 self.retries = Some(retries.ok_or("expected a number from 1 to 1000")?);
             }
             _ => return Err("the checks are tcp, http, script and ttl, with interval, timeout and retries"),
@@ -156,8 +149,7 @@ impl LabelChecks {
             };
             for key in ["HTTP", "HTTPS", "CMD", "SCRIPT", "TTL", "TCP"] {
                 let probes = &mut checks.probes;
-                let mut read =
-                    |value: &str| service_probe(key, value, port, shell).map(|probe| probes.push(probe));
+                let mut read = |value: &str| service_probe(key, value, port, shell).map(|probe| probes.push(probe));
                 if apply(key, &mut read) {
                     break;
                 }
@@ -224,9 +216,8 @@ fn port(text: &str) -> Result<u16, &'static str> {
 }
 
 fn path(text: &str) -> Result<String, &'static str> {
-    let is_valid = text.starts_with('/')
-        && text.len() <= MAX_PATH_BYTES
-        && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_valid =
+        text.starts_with('/') && text.len() <= MAX_PATH_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic());
     is_valid.then(|| text.to_owned()).ok_or(INVALID_PATH)
 }
 

@@ -348,9 +348,7 @@ impl Container {
     #[must_use]
     pub fn published(&self, port: u16, protocol: &str) -> Vec<PortMapping> {
         let mappings = self.run.place.iter().flat_map(|item| &item.ports);
-        mappings
-            .filter_map(|item| item.for_port(port, protocol))
-            .collect()
+        mappings.filter_map(|item| item.for_port(port, protocol)).collect()
     }
 
     /// The primary address of a running container.

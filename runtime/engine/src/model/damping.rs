@@ -118,11 +118,7 @@ mod tests {
             (1004, Some(30)),
         ] {
             let hold_down = damping.changed(at(second));
-            assert_eq!(
-                hold_down.map(|hold_down| hold_down.as_secs()),
-                expected,
-                "at {second}"
-            );
+            assert_eq!(hold_down.map(|hold_down| hold_down.as_secs()), expected, "at {second}");
         }
         assert!(!damping.is_over(at(1033)));
         assert!(damping.is_over(at(1034)));

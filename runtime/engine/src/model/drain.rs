@@ -22,9 +22,7 @@ pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, 
         return Ok(Duration::ZERO);
     };
     let time = nanoseconds(text).and_then(|nanos| u64::try_from(nanos).ok());
-    let time = time
-        .map(Duration::from_nanos)
-        .filter(|time| *time <= MAX_DRAIN_TIME);
+    let time = time.map(Duration::from_nanos).filter(|time| *time <= MAX_DRAIN_TIME);
     time.ok_or_else(|| InvalidRequest::Setting {
         name: LABEL.to_owned(),
         value: text.clone(),
@@ -39,8 +37,7 @@ pub(crate) fn open_connections(table: &str, ports: &[u16]) -> usize {
         let (local, _, state) = (columns.next(), columns.next(), columns.next());
         let port = local.and_then(|local| local.rsplit_once(':'));
         let port = port.and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-        port.is_some_and(|port| ports.contains(&port))
-            && state.is_some_and(|state| OPEN_STATES.contains(&state))
+        port.is_some_and(|port| ports.contains(&port)) && state.is_some_and(|state| OPEN_STATES.contains(&state))
     });
     open.count()
 }
@@ -73,11 +70,7 @@ mod tests {
                2: 0200000A:0050 0100000A:D5A4 06 00000000:00000000 03:00001770 00000000     0\n\
                3: 0200000A:0050 0100000A:D5A6 08 00000000:00000000 00:00000000 00000000     0\n\
                4: 0200000A:D5A6 0300000A:0050 01 00000000:00000000 00:00000000 00000000     0\n";
-        assert_eq!(
-            open_connections(table, &[80]),
-            2,
-            "only inbound connections count"
-        );
+        assert_eq!(open_connections(table, &[80]), 2, "only inbound connections count");
         assert_eq!(open_connections(table, &[81]), 0);
         for cut in 0..table.len() {
             open_connections(&table[cut..], &[80]);

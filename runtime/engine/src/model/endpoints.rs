@@ -39,10 +39,7 @@ impl Networks {
                 }
             }
         }
-        if let Some(endpoint) = addresses
-            .first_mut()
-            .and_then(|address| address.endpoint.as_mut())
-        {
+        if let Some(endpoint) = addresses.first_mut().and_then(|address| address.endpoint.as_mut()) {
             endpoint.routed = routed;
         }
         Ok(addresses)
@@ -52,9 +49,7 @@ impl Networks {
 impl Container {
     /// The container's settings for a network it is attached to.
     pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
-        self.attachments
-            .iter()
-            .find(|attachment| attachment.network == network)
+        self.attachments.iter().find(|attachment| attachment.network == network)
     }
 
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &str> {
@@ -112,17 +107,12 @@ impl Container {
         }
         let Some(state) = &mut self.run.place else { return };
         if !was_first {
-            state
-                .more
-                .retain(|address| address.endpoint_id != removed.endpoint_id);
+            state.more.retain(|address| address.endpoint_id != removed.endpoint_id);
             return;
         }
         state.endpoint = None;
         state.ports.clear();
-        let next = state
-            .more
-            .iter()
-            .position(|address| is_routable(&address.network));
+        let next = state.more.iter().position(|address| is_routable(&address.network));
         if !state.more.is_empty() {
             let mut first = state.more.remove(next.unwrap_or(0));
             if let Some(endpoint) = &mut first.endpoint {

@@ -108,9 +108,7 @@ pub enum RecordError {
         source: sled::Error,
     },
     /// The records were written by a newer berth.
-    #[error(
-        "the records of containers have version {found} and were written by a newer berth: start that one"
-    )]
+    #[error("the records of containers have version {found} and were written by a newer berth: start that one")]
     Version {
         /// The version on disk.
         found: String,
@@ -155,9 +153,7 @@ pub enum Failure {
     SameName,
     #[error("Cannot kill container: {name}: Container {id} is not running")]
     NotRunning { name: String, id: String },
-    #[error(
-        "You cannot remove a running container {id}. Stop the container before attempting removal or force remove"
-    )]
+    #[error("You cannot remove a running container {id}. Stop the container before attempting removal or force remove")]
     StillRunning { id: String },
     #[error(
         "You cannot remove a paused container {id}. Unpause and then stop the container before attempting removal or force remove"
@@ -225,10 +221,7 @@ pub enum Failure {
     Image(#[from] ImageError),
     /// A registry request failed; worded as in Docker.
     #[error("{message}")]
-    Registry {
-        message: String,
-        kind: RegistryErrorKind,
-    },
+    Registry { message: String, kind: RegistryErrorKind },
     #[error(transparent)]
     Build(#[from] crate::model::build::BuildFailure),
     #[error("{0}")]

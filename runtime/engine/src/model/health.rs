@@ -277,12 +277,7 @@ mod tests {
             command(r#"{"Test":["CMD-SHELL","a b"]}"#).as_deref(),
             Some("/bin/sh|-c|a b")
         );
-        for nothing in [
-            r#"{"Test":["NONE"]}"#,
-            "{}",
-            r#"{"Test":["CMD"]}"#,
-            r#"{"Test":["x"]}"#,
-        ] {
+        for nothing in [r#"{"Test":["NONE"]}"#, "{}", r#"{"Test":["CMD"]}"#, r#"{"Test":["x"]}"#] {
             assert_eq!(command(nothing), None, "{nothing}");
         }
         let defaults = check(r#"{"Test":["CMD","a"]}"#).expect("a check");
@@ -348,8 +343,7 @@ mod tests {
 
     #[test]
     fn results_change_the_status() {
-        let check =
-            check(r#"{"Test":["CMD","a"],"Retries":2,"StartPeriod":10,"Interval":5}"#).expect("a check");
+        let check = check(r#"{"Test":["CMD","a"],"Retries":2,"StartPeriod":10,"Interval":5}"#).expect("a check");
         let mut health = Health::default();
         let mut step = |age: i64, exit_code: i64| {
             let changed = health.record(
@@ -376,10 +370,7 @@ mod tests {
 
     #[test]
     fn timeout_message_uses_go_durations() {
-        assert_eq!(
-            timeout_message(3 * SECOND, ""),
-            "Health check exceeded timeout (3s)"
-        );
+        assert_eq!(timeout_message(3 * SECOND, ""), "Health check exceeded timeout (3s)");
         assert_eq!(
             timeout_message(SECOND / 2, "x"),
             "Health check exceeded timeout (500ms): x"

@@ -86,9 +86,7 @@ impl fmt::Display for OtherEngine {
             write!(formatter, "the engine with the data directory {}", self.data_dir)?;
         }
         match self.process {
-            _ if self.has_exited => {
-                formatter.write_str(", which has exited but whose containers are still running")
-            }
+            _ if self.has_exited => formatter.write_str(", which has exited but whose containers are still running"),
             Some(process) => write!(formatter, " (process {process})"),
             None => Ok(()),
         }

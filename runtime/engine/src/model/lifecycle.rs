@@ -57,17 +57,9 @@ pub(crate) enum Input {
     /// Start because of the restart policy; a failed start is retried.
     StartByPolicy(Ticket),
     /// Send the stop signal, then `SIGKILL` after the grace period, if it is finite.
-    Stop {
-        ticket: Ticket,
-        signal: i32,
-        grace: Grace,
-    },
+    Stop { ticket: Ticket, signal: i32, grace: Grace },
     /// Stop the container if it is running, then start it.
-    Restart {
-        ticket: Ticket,
-        signal: i32,
-        grace: Grace,
-    },
+    Restart { ticket: Ticket, signal: i32, grace: Grace },
     /// Send a signal.
     Kill { ticket: Ticket, signal: i32 },
     /// Freeze the container's processes.
@@ -273,8 +265,7 @@ impl Lifecycle {
 
     /// Whether the container will be restarted after the current run.
     pub(crate) fn will_restart(&self) -> bool {
-        let requested =
-            !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit;
+        let requested = !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit;
         let wanted = requested || self.restarts.should_restart();
         wanted && self.pending_removals.is_empty()
     }
@@ -297,16 +288,8 @@ impl Lifecycle {
                 self.start(ticket, &mut effects);
                 self.automatic = self.phase == Phase::Starting;
             }
-            Input::Stop {
-                ticket,
-                signal,
-                grace,
-            } => self.stop(ticket, signal, grace, &mut effects),
-            Input::Restart {
-                ticket,
-                signal,
-                grace,
-            } => self.restart(ticket, signal, grace, &mut effects),
+            Input::Stop { ticket, signal, grace } => self.stop(ticket, signal, grace, &mut effects),
+            Input::Restart { ticket, signal, grace } => self.restart(ticket, signal, grace, &mut effects),
             Input::Kill { ticket, signal } => self.kill(ticket, signal, &mut effects),
             Input::Drain(request) => return self.drain_first(*request),
             Input::Drained(number) => self.drained(number, &mut effects),
@@ -344,9 +327,7 @@ impl Lifecycle {
                 self.restarts.reset();
                 self.launch(effects);
             }
-            Phase::Starting | Phase::Cleaning if self.pending_removals.is_empty() => {
-                self.pending_starts.push(ticket)
-            }
+            Phase::Starting | Phase::Cleaning if self.pending_removals.is_empty() => self.pending_starts.push(ticket),
             Phase::Running => effects.push(Effect::Outcome(ticket, Outcome::NotModified)),
             Phase::Starting | Phase::Cleaning | Phase::Erasing | Phase::Gone => {
                 effects.push(Effect::Outcome(ticket, Outcome::BeingRemoved));
@@ -561,12 +542,7 @@ impl Lifecycle {
                 effects.push(Effect::Clean);
             }
             // The event loop defers an exit that arrives before `Launched`.
-            Phase::Starting
-            | Phase::Idle
-            | Phase::Cleaning
-            | Phase::Waiting
-            | Phase::Erasing
-            | Phase::Gone => {}
+            Phase::Starting | Phase::Idle | Phase::Cleaning | Phase::Waiting | Phase::Erasing | Phase::Gone => {}
         }
     }
 
@@ -584,10 +560,7 @@ impl Lifecycle {
             complete_all(&mut self.pending_starts, Outcome::BeingRemoved, effects);
             complete_all(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
             self.erase(effects);
-        } else if !self.pending_starts.is_empty()
-            || !self.pending_restarts.is_empty()
-            || self.restart_after_exit
-        {
+        } else if !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit {
             // A restart request means that the container should run, so let the policy retry a failed launch.
             self.automatic = self.restart_after_exit || !self.pending_restarts.is_empty();
             self.restart_after_exit = false;

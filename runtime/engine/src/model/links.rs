@@ -65,11 +65,7 @@ pub(crate) fn environment(
             format!("{stem}_PORT_END={}", last.0),
         ]);
     }
-    let singles: &[Port] = if ports.len() > MAX_INDIVIDUAL_PORTS {
-        &[]
-    } else {
-        ports
-    };
+    let singles: &[Port] = if ports.len() > MAX_INDIVIDUAL_PORTS { &[] } else { ports };
     for (port, protocol) in singles {
         let stem = format!("{prefix}_PORT_{port}_{}", protocol.to_uppercase());
         variables.extend([

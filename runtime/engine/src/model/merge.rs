@@ -105,8 +105,7 @@ pub(crate) fn host_config(request: &CreateRequest) -> HostConfig {
         Some(requested.unwrap_or_else(default)).filter(|_| !host.privileged)
     };
     let is_host = |mode: &str| mode == "host";
-    if host.security_opt.is_none() && (host.privileged || is_host(&host.pid_mode) || is_host(&host.ipc_mode))
-    {
+    if host.security_opt.is_none() && (host.privileged || is_host(&host.pid_mode) || is_host(&host.ipc_mode)) {
         host.security_opt = Some(vec!["label=disable".to_owned()]);
     }
     host.masked_paths = fill(host.masked_paths.take(), &MASKED_PATHS);
@@ -133,7 +132,8 @@ mod tests {
 
     #[test]
     fn the_command_comes_from_the_image_unless_the_request_has_one() {
-        let image = r#"{"Entrypoint":["/e"],"Cmd":["a","b"],"Env":["PATH=/x","A=image"],"Labels":{"k":"image","i":"1"}}"#;
+        let image =
+            r#"{"Entrypoint":["/e"],"Cmd":["a","b"],"Env":["PATH=/x","A=image"],"Labels":{"k":"image","i":"1"}}"#;
         let config = merged(r#"{"Env":["A=own"],"Labels":{"k":"own"}}"#, image);
         assert_eq!(
             (args(config.entrypoint), args(config.cmd)),
@@ -163,16 +163,12 @@ mod tests {
             r#"{"HostConfig":{"PortBindings":{"80/tcp":null}}}"#,
             r#"{"ExposedPorts":{"53/udp":{}}}"#,
         );
-        assert_eq!(
-            config.exposed_ports.keys().collect::<Vec<_>>(),
-            ["53/udp", "80/tcp"]
-        );
+        assert_eq!(config.exposed_ports.keys().collect::<Vec<_>>(), ["53/udp", "80/tcp"]);
     }
 
     #[test]
     fn host_config_gets_defaults() {
-        let request =
-            serde_json::from_str(r#"{"HostConfig":{"Memory":10,"MemorySwappiness":-1,"PidsLimit":0}}"#);
+        let request = serde_json::from_str(r#"{"HostConfig":{"Memory":10,"MemorySwappiness":-1,"PidsLimit":0}}"#);
         let host = host_config(&request.expect("a request"));
         assert_eq!(
             (host.memory_swap, host.memory_swappiness, host.pids_limit),

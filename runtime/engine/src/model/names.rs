@@ -104,15 +104,14 @@ pub(crate) fn id_from(random: &[u8; 32]) -> String {
 }
 
 const ADJECTIVES: [&str; 24] = [
-    "agile", "amber", "brave", "brisk", "calm", "clever", "crisp", "eager", "fair", "fond", "gentle",
-    "jolly", "keen", "lucid", "mellow", "nimble", "patient", "quiet", "rapid", "sturdy", "tidy", "vivid",
-    "warm", "witty",
+    "agile", "amber", "brave", "brisk", "calm", "clever", "crisp", "eager", "fair", "fond", "gentle", "jolly", "keen",
+    "lucid", "mellow", "nimble", "patient", "quiet", "rapid", "sturdy", "tidy", "vivid", "warm", "witty",
 ];
 
 const NOUNS: [&str; 24] = [
-    "anchor", "beacon", "buoy", "capstan", "clipper", "compass", "cutter", "dinghy", "ferry", "galley",
-    "harbour", "jetty", "keel", "ketch", "lantern", "mooring", "pilot", "quay", "rudder", "sextant", "skiff",
-    "sloop", "tiller", "wharf",
+    "anchor", "beacon", "buoy", "capstan", "clipper", "compass", "cutter", "dinghy", "ferry", "galley", "harbour",
+    "jetty", "keel", "ketch", "lantern", "mooring", "pilot", "quay", "rudder", "sextant", "skiff", "sloop", "tiller",
+    "wharf",
 ];
 
 #[cfg(test)]

@@ -200,8 +200,7 @@ impl Network6 {
             return Some(ipv6_at_same_offset(self, subnet, address)).filter(fits);
         };
         let size = 1_u128.checked_shl(128 - u32::from(length)).unwrap_or(u128::MAX);
-        let all = (0..u128::from(MAX_IPV6_CANDIDATES).min(size))
-            .map(|offset| u128::from(first).wrapping_add(offset));
+        let all = (0..u128::from(MAX_IPV6_CANDIDATES).min(size)).map(|offset| u128::from(first).wrapping_add(offset));
         all.map(Ipv6Addr::from).find(fits)
     }
 }
@@ -221,10 +220,7 @@ impl Network {
             created: 0,
             labels: BTreeMap::new(),
             options: BTreeMap::from([
-                (
-                    "com.docker.network.bridge.default_bridge".to_owned(),
-                    "true".to_owned(),
-                ),
+                ("com.docker.network.bridge.default_bridge".to_owned(), "true".to_owned()),
                 ("com.docker.network.bridge.name".to_owned(), bridge.to_owned()),
             ]),
             attachable: false,
@@ -331,10 +327,7 @@ impl Networks {
 
     /// All usable networks, sorted by name.
     pub(crate) fn ready(&self) -> Vec<&Network> {
-        let ready = self
-            .by_id
-            .values()
-            .filter(|entry| entry.phase == NetworkPhase::Ready);
+        let ready = self.by_id.values().filter(|entry| entry.phase == NetworkPhase::Ready);
         let mut all: Vec<&Network> = ready.map(|entry| &entry.network).collect();
         all.sort_by(|one, other| one.name.cmp(&other.name));
         all
@@ -383,10 +376,7 @@ impl Networks {
 
     /// Whether an IPv6 subnet overlaps with that of a network.
     pub(crate) fn overlaps6(&self, subnet: (Ipv6Addr, u8)) -> bool {
-        let mut all = self
-            .by_id
-            .values()
-            .filter_map(|entry| entry.network.ipv6.as_ref());
+        let mut all = self.by_id.values().filter_map(|entry| entry.network.ipv6.as_ref());
         all.any(|network| {
             let shorter = network.subnet.1.min(subnet.1);
             masked6(network.subnet.0, shorter) == masked6(subnet.0, shorter)
@@ -406,8 +396,7 @@ impl Networks {
         let prefix: String = own.chars().take(INTERFACE_PREFIX_LEN).collect();
         let digits = MAX_INTERFACE_NAME_LEN - prefix.len();
         let used = |name: &String| self.by_id.values().any(|entry| entry.network.bridge == *name);
-        let mut names =
-            (0..id.len().saturating_sub(digits)).map(|at| format!("{prefix}{}", &id[at..at + digits]));
+        let mut names = (0..id.len().saturating_sub(digits)).map(|at| format!("{prefix}{}", &id[at..at + digits]));
         names.find(|name| !used(name)).unwrap_or_default()
     }
 
@@ -539,9 +528,7 @@ fn ipv6_at_same_offset(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: I
 
 /// Clears the host bits of an IPv6 address.
 pub(crate) fn masked6(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
-    let mask = u128::MAX
-        .checked_shl(128 - u32::from(prefix_len.min(128)))
-        .unwrap_or(0);
+    let mask = u128::MAX.checked_shl(128 - u32::from(prefix_len.min(128))).unwrap_or(0);
     Ipv6Addr::from(u128::from(address) & mask)
 }
 

@@ -61,9 +61,7 @@ impl Host {
         let booted = stat.lines().find_map(|line| line.strip_prefix("btime "));
         Self {
             users: users(passwd),
-            booted: booted
-                .and_then(|text| text.trim().parse().ok())
-                .unwrap_or_default(),
+            booted: booted.and_then(|text| text.trim().parse().ok()).unwrap_or_default(),
             now: u64::try_from(now.div_euclid(crate::model::clock::NANOS_PER_SECOND)).unwrap_or_default(),
             memory,
         }
@@ -129,8 +127,7 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
 impl Process {
     /// Seconds since the process started.
     fn age(&self, host: &Host) -> u64 {
-        host.now
-            .saturating_sub(host.booted + self.started / TICKS_PER_SECOND)
+        host.now.saturating_sub(host.booted + self.started / TICKS_PER_SECOND)
     }
 
     /// Average CPU usage over the process's lifetime, in thousandths of a CPU.
@@ -180,8 +177,7 @@ impl Process {
 pub(crate) mod tests {
     use super::*;
 
-    const STAT: &str =
-        "41 (a (b) c) S 7 41 41 34816 41 4194304 100 0 0 0 250 50 0 0 20 0 3 0 500 8192000 300 1";
+    const STAT: &str = "41 (a (b) c) S 7 41 41 34816 41 4194304 100 0 0 0 250 50 0 0 20 0 3 0 500 8192000 300 1";
     const STATUS: &str = "Name:\ta\nUid:\t1000\t1001\t0\t0\nGid:\t5\t6\t0\t0\nVmLck:\t       0 kB\n";
 
     pub(super) fn sample() -> Process {
@@ -196,10 +192,7 @@ pub(crate) mod tests {
             (process.name.as_str(), process.command.as_str()),
             ("a (b) c", "a -x y z")
         );
-        assert_eq!(
-            (process.cpu_time, process.started, process.threads),
-            (300, 500, 3)
-        );
+        assert_eq!((process.cpu_time, process.started, process.threads), (300, 500, 3));
         assert_eq!(process.terminal_name(), "pts/0");
         assert_eq!(process.stat_flags(), "Ssl+");
         let none = parse(STAT, STATUS, b"").expect("a process");

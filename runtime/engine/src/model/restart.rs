@@ -39,12 +39,7 @@ impl Policy {
     }
 
     /// Whether a stopped container is started at engine startup.
-    pub(crate) fn starts_with_engine(
-        self,
-        manually_stopped: bool,
-        was_running: bool,
-        exit_code: i64,
-    ) -> bool {
+    pub(crate) fn starts_with_engine(self, manually_stopped: bool, was_running: bool, exit_code: i64) -> bool {
         match self {
             Self::Never => false,
             Self::Always => true,
@@ -195,10 +190,7 @@ mod tests {
             restarts.record_failed_start();
             delays.extend(restarts.next());
         }
-        assert_eq!(
-            delays,
-            [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]
-        );
+        assert_eq!(delays, [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]);
     }
 
     #[test]
@@ -221,12 +213,8 @@ mod tests {
             policy.starts_with_engine(manually_stopped, was_running, code)
         };
         assert!(starts(Policy::Always, true, false, 0));
-        assert!(
-            starts(Policy::UnlessStopped, false, false, 0) && !starts(Policy::UnlessStopped, true, false, 0)
-        );
-        assert!(
-            starts(Policy::OnFailure(0), false, true, 1) && !starts(Policy::OnFailure(0), false, true, 0)
-        );
+        assert!(starts(Policy::UnlessStopped, false, false, 0) && !starts(Policy::UnlessStopped, true, false, 0));
+        assert!(starts(Policy::OnFailure(0), false, true, 1) && !starts(Policy::OnFailure(0), false, true, 0));
         assert!(!starts(Policy::Never, false, true, 1));
     }
 }

@@ -47,9 +47,7 @@ pub struct LinkedService {
 impl LinkedService {
     /// Creates the container's service link with the zero-based index `number`.
     pub(crate) fn new(number: usize, mut ports: Vec<(u16, Protocol)>) -> Result<Self, NetworkFailure> {
-        let octet = u8::try_from(number + 1)
-            .ok()
-            .filter(|octet| *octet <= MAX_SERVICES);
+        let octet = u8::try_from(number + 1).ok().filter(|octet| *octet <= MAX_SERVICES);
         let octet = octet.ok_or(NetworkFailure::Refused(
             "too many links to services of other hosts: the limit is 64",
         ))?;
@@ -86,12 +84,7 @@ mod tests {
         let ports = |count: u16| (1..=count).map(|port| (port, Protocol::Tcp)).collect();
         let linked = LinkedService::new(63, ports(64)).expect("the last one");
         assert_eq!(linked.address, Ipv4Addr::new(127, 0, 12, 64));
-        assert_eq!(
-            linked
-                .all_ports(vec![(1, Protocol::Tcp), (1, Protocol::Udp)])
-                .len(),
-            64
-        );
+        assert_eq!(linked.all_ports(vec![(1, Protocol::Tcp), (1, Protocol::Udp)]).len(), 64);
         assert!(LinkedService::new(64, ports(1)).is_err());
         assert!(LinkedService::new(0, ports(65)).is_err());
     }

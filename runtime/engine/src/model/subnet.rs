@@ -84,13 +84,7 @@ mod tests {
             check("10.0.0.0/31"),
             "subnet \"10.0.0.0/31\": the prefix length must be from 8 to 29"
         );
-        assert_eq!(
-            check("x/16"),
-            "subnet \"x/16\": the address is not an IPv4 address"
-        );
-        assert_eq!(
-            check("10.0.0.0"),
-            "subnet \"10.0.0.0\": a prefix length is missing"
-        );
+        assert_eq!(check("x/16"), "subnet \"x/16\": the address is not an IPv4 address");
+        assert_eq!(check("10.0.0.0"), "subnet \"10.0.0.0\": a prefix length is missing");
     }
 }

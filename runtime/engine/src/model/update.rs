@@ -85,9 +85,8 @@ mod tests {
 
     #[test]
     fn omitted_fields_are_unchanged() {
-        let old = host(
-            r#"{"Memory":10,"MemorySwap":20,"PidsLimit":5,"CpusetCpus":"0","RestartPolicy":{"Name":"always"}}"#,
-        );
+        let old =
+            host(r#"{"Memory":10,"MemorySwap":20,"PidsLimit":5,"CpusetCpus":"0","RestartPolicy":{"Name":"always"}}"#);
         assert_eq!(merged(&old, &host("{}")), Ok(old.clone()));
         let new = merged(
             &old,
@@ -105,10 +104,7 @@ mod tests {
     fn conflicting_options_are_rejected() {
         let is_rejected = |old: &str, changes: &str| merged(&host(old), &host(changes)).is_err();
         assert!(is_rejected(r#"{"MemorySwap":20}"#, r#"{"Memory":30}"#));
-        assert!(!is_rejected(
-            r#"{"MemorySwap":20}"#,
-            r#"{"Memory":30,"MemorySwap":60}"#
-        ));
+        assert!(!is_rejected(r#"{"MemorySwap":20}"#, r#"{"Memory":30,"MemorySwap":60}"#));
         assert!(is_rejected(r#"{"NanoCpus":1}"#, r#"{"CpuQuota":1}"#));
         assert!(is_rejected(r#"{"CpuQuota":1}"#, r#"{"NanoCpus":1}"#));
         assert!(is_rejected(

@@ -48,8 +48,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
         // A container with links or shared namespaces starts a new batch, so that older ones are running by then.
         for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
-            let starts =
-                stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
+            let starts = stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
             starts.await;
         }
     };
@@ -62,11 +61,8 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
                 return gate.into_iter().for_each(|gate| gate.passed(id));
             }
             if let Some(dependencies) = dependencies {
-                let met = tokio::time::timeout(
-                    DEPENDENCY_TIMEOUT,
-                    wait_for_dependencies(handle, dependencies, due),
-                )
-                .await;
+                let met =
+                    tokio::time::timeout(DEPENDENCY_TIMEOUT, wait_for_dependencies(handle, dependencies, due)).await;
                 if met.is_err() {
                     tracing::warn!(container = id, "dependencies are not ready; starting anyway");
                 }

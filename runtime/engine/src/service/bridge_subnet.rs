@@ -55,11 +55,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("reading")(error)),
         Err(_) => false,
     };
-    let has_run = !is_lost
-        && config
-            .data_dir
-            .join(crate::service::records::VERSION_FILE)
-            .exists();
+    let has_run = !is_lost && config.data_dir.join(crate::service::records::VERSION_FILE).exists();
     let chosen = if has_run {
         LEGACY_SUBNET
     } else {
@@ -116,9 +112,7 @@ fn choose(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -> Subnet {
     let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
     let preferred = subnets.clone().next().unwrap_or(LEGACY_SUBNET);
     // If all are taken, return the first; it fails later with the name of the conflicting interface.
-    subnets
-        .find(|subnet| is_free(*subnet, taken))
-        .unwrap_or(preferred)
+    subnets.find(|subnet| is_free(*subnet, taken)).unwrap_or(preferred)
 }
 
 fn is_free(subnet: Subnet, taken: &[UsedSubnet]) -> bool {
@@ -164,9 +158,7 @@ mod tests {
     #[test]
     fn start_offset_depends_on_host_and_bridge() {
         let machines = (0..64_u32).map(|number| format!("{number:032x}"));
-        let chosen: BTreeSet<String> = machines
-            .map(|id| chosen(&[], start_offset(&id, "berth0")))
-            .collect();
+        let chosen: BTreeSet<String> = machines.map(|id| chosen(&[], start_offset(&id, "berth0"))).collect();
         assert!(chosen.len() > 32, "{chosen:?}");
         let machine = "3d1219c7c4c5404aaa1f6d2a48adfda4";
         assert_eq!(start_offset(machine, "berth0"), start_offset(machine, "berth0"));

@@ -194,17 +194,12 @@ impl ClosedEngine {
     /// # Errors
     /// If host resources cannot be removed.
     pub async fn finish(self) -> Result<(), EngineError> {
-        let Engine {
-            handle, event_loop, ..
-        } = self.engine;
+        let Engine { handle, event_loop, .. } = self.engine;
         let containers = handle.handle.list().await.unwrap_or_default();
         handle.handle.halt().await;
         drop(tokio::task::spawn_blocking(move || event_loop.join()).await);
-        let result =
-            tokio::task::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
-        result
-            .map_err(|_| EngineError::Stopped)?
-            .map_err(EngineError::Host)
+        let result = tokio::task::spawn_blocking(move || handle.actions.shutdown(self.teardown, &containers)).await;
+        result.map_err(|_| EngineError::Stopped)?.map_err(EngineError::Host)
     }
 }
 

@@ -30,10 +30,7 @@ pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
 }
 
 fn is_id(text: &str) -> bool {
-    text.len() == 36
-        && text
-            .chars()
-            .all(|letter| letter == '-' || letter.is_ascii_hexdigit())
+    text.len() == 36 && text.chars().all(|letter| letter == '-' || letter.is_ascii_hexdigit())
 }
 
 /// A random UUID, version 4.

@@ -201,9 +201,7 @@ impl EventLoop {
     pub(crate) fn handle_input(&mut self, input: Input) {
         match input {
             Input::Command(command) => self.command(command),
-            Input::Exited { id, exit } if !self.containers.contains_key(&id) => {
-                self.exec_exited(&id, exit.code)
-            }
+            Input::Exited { id, exit } if !self.containers.contains_key(&id) => self.exec_exited(&id, exit.code),
             Input::Exited { id, exit } => self.exited(&id, exit),
             Input::ExecLaunched { id, result } => self.exec_launched(&id, result),
             Input::Planned {
@@ -237,9 +235,7 @@ impl EventLoop {
             Input::Froze { id, ticket, done } => self.step(&id, lifecycle::Input::Froze { ticket, done }),
             Input::Thawed { id, ticket, done } => self.step(&id, lifecycle::Input::Thawed { ticket, done }),
             Input::Cleaned { id } => self.cleaned(&id),
-            Input::Disconnected { addresses } => addresses
-                .iter()
-                .for_each(|address| self.networks.release(address)),
+            Input::Disconnected { addresses } => addresses.iter().for_each(|address| self.networks.release(address)),
             Input::Network(input) => self.network_input(input),
             Input::Hidden { id, done } => self.hidden(&id, done),
             Input::RecordsDue => {
@@ -277,11 +273,7 @@ impl EventLoop {
                 change,
                 reply,
             } => self.change(&reference, change, reply),
-            Command::Rename {
-                reference,
-                name,
-                reply,
-            } => {
+            Command::Rename { reference, name, reply } => {
                 let renamed = self.rename(&reference, &name);
                 self.reply_when_durable(reply, renamed);
             }
@@ -306,25 +298,17 @@ impl EventLoop {
                     .values()
                     .map(|entry| Arc::clone(&entry.container))
                     .collect();
-                all.sort_by(|one, other| {
-                    other
-                        .created
-                        .cmp(&one.created)
-                        .then_with(|| one.id.cmp(&other.id))
-                });
+                all.sort_by(|one, other| other.created.cmp(&one.created).then_with(|| one.id.cmp(&other.id)));
                 drop(reply.send(Ok(all)));
             }
             Command::Exec(command) => self.exec_command(command),
             Command::Network(command) => self.network_command(command),
             Command::Close { reply } => {
                 self.closed = true;
-                let busy = self
-                    .containers
-                    .values()
-                    .filter(|entry| match entry.lifecycle.phase() {
-                        Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => true,
-                        Phase::Idle | Phase::Erasing | Phase::Gone => false,
-                    });
+                let busy = self.containers.values().filter(|entry| match entry.lifecycle.phase() {
+                    Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => true,
+                    Phase::Idle | Phase::Erasing | Phase::Gone => false,
+                });
                 drop(reply.send(Ok(busy.map(|entry| entry.container.id.clone()).collect())));
             }
         }
@@ -384,8 +368,7 @@ impl EventLoop {
     fn emit<const N: usize>(&self, container: &Container, action: &str, more: [(&str, String); N]) {
         let mut attributes = container.attributes();
         attributes.extend(more.map(|(key, value)| (key.to_owned(), value)));
-        self.events
-            .publish("container", action, &container.id, attributes);
+        self.events.publish("container", action, &container.id, attributes);
     }
 
     fn emit_endpoints(&self, container: &Container, action: &str) {

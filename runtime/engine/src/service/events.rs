@@ -73,10 +73,7 @@ impl Events {
     /// Returns the matching past events and a channel of future ones, which closes if the subscriber falls
     /// too far behind.
     #[must_use]
-    pub fn subscribe(
-        &self,
-        filter: EventFilter,
-    ) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
+    pub fn subscribe(&self, filter: EventFilter) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let mut state = self.state();
         let history = state.history.iter().filter(|event| filter(event));
@@ -94,20 +91,10 @@ impl Events {
     }
 }
 
-fn message(
-    kind: &str,
-    action: &str,
-    id: &str,
-    attributes: BTreeMap<String, String>,
-    now: i64,
-) -> EventMessage {
+fn message(kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>, now: i64) -> EventMessage {
     let has_short_form = matches!(kind, "container" | "image");
     let short = |text: &str| {
-        if has_short_form {
-            text.to_owned()
-        } else {
-            String::new()
-        }
+        if has_short_form { text.to_owned() } else { String::new() }
     };
     EventMessage {
         status: short(action),

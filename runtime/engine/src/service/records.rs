@@ -78,11 +78,7 @@ impl Records {
     /// All containers, oldest first.
     pub(crate) fn load(&self) -> Result<Vec<Container>, RecordError> {
         let mut containers: Vec<Container> = self.read(Kind::Container)?;
-        containers.sort_by(|one, other| {
-            one.created
-                .cmp(&other.created)
-                .then_with(|| one.id.cmp(&other.id))
-        });
+        containers.sort_by(|one, other| one.created.cmp(&other.created).then_with(|| one.id.cmp(&other.id)));
         Ok(containers)
     }
 
@@ -95,10 +91,8 @@ impl Records {
     fn read<T: DeserializeOwned>(&self, kind: Kind) -> Result<Vec<T>, RecordError> {
         let read = |(id, document): (String, Vec<u8>)| {
             let read = serde_json::from_slice(&document);
-            read.inspect_err(
-                |error| tracing::error!(id, %error, "the record of a {kind} cannot be read; skipping it"),
-            )
-            .ok()
+            read.inspect_err(|error| tracing::error!(id, %error, "the record of a {kind} cannot be read; skipping it"))
+                .ok()
         };
         Ok(self.journal.all(kind)?.into_iter().filter_map(read).collect())
     }
@@ -127,16 +121,14 @@ impl Records {
     /// Like `save`, but requests no fsync. For state that the next engine can rediscover.
     pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
-        self.journal
-            .write(key(Kind::Container, &container.id), Some(document))
+        self.journal.write(key(Kind::Container, &container.id), Some(document))
     }
 
     /// Saves a change before it takes effect. On failure the caller must not apply it.
     pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = document_of(Kind::Container, &container.id, container)?;
         self.needs_sync = true;
-        self.journal
-            .try_write(key(Kind::Container, &container.id), document)
+        self.journal.try_write(key(Kind::Container, &container.id), document)
     }
 
     /// Saves a network before it is created. On failure the caller must not create it.
@@ -196,10 +188,7 @@ fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
         Ok(()) | Err(_) => {}
     }
     let mut journal = Journal::open(directory)?;
-    tracing::info!(
-        records = old.len(),
-        "migrating container records to the new format"
-    );
+    tracing::info!(records = old.len(), "migrating container records to the new format");
     for (key, document) in old {
         journal.try_write(key, document)?;
     }

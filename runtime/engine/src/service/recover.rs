@@ -84,8 +84,7 @@ pub(crate) fn recover(
         let is_half_removed = removed.remove(&container.id);
         let is_step = container.config.labels.contains_key(STEP_LABEL);
         let auto_remove = container.host_config.auto_remove;
-        if is_step || stopped && (is_half_removed || must_remove(container.run.status, auto_remove, &before))
-        {
+        if is_step || stopped && (is_half_removed || must_remove(container.run.status, auto_remove, &before)) {
             recovered.to_remove.push(container.id.clone());
         } else if stopped && starts_at_boot(&container, restarting || was_running, actions) {
             recovered.due.push(container.id.clone());
@@ -111,11 +110,8 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
         let is_placed = gate.is_some_and(|gate| gate.is_placed(&container.id));
         return !is_placed && run.started_at != 0 && policy.starts_with_engine(true, ran, run.exit_code);
     }
-    let resumes = || {
-        gate.is_some_and(|gate| {
-            gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never)
-        })
-    };
+    let resumes =
+        || gate.is_some_and(|gate| gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never));
     let starts = |ran| policy.starts_with_engine(false, ran, run.exit_code);
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
@@ -199,13 +195,7 @@ fn classify_run(was_running: bool, planned: bool, adopted: Option<&AdoptedContai
     }
 }
 
-fn adopt_running(
-    container: &mut Container,
-    pid: i64,
-    started_at: i64,
-    actions: &Actions,
-    networks: &mut Networks,
-) {
+fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: &Actions, networks: &mut Networks) {
     if container.run.status != Status::Running {
         // The previous engine stopped before it recorded the launch.
         container.begin_run(pid, started_at);
@@ -222,10 +212,7 @@ fn adopt_running(
     let run = &container.run;
     if let Some(plan) = &run.plan {
         actions.readopt(&container.id, plan);
-        let ports = run
-            .place
-            .as_ref()
-            .map(|network_state| network_state.ports.as_slice());
+        let ports = run.place.as_ref().map(|network_state| network_state.ports.as_slice());
         actions.relay(container, ports.unwrap_or_default());
     }
     actions.track_endpoints(container);
@@ -329,10 +316,7 @@ mod tests {
     #[test]
     fn auto_remove_is_completed_after_engine_restart() {
         let created = Run::default();
-        assert!(
-            !must_remove(Status::Created, true, &created),
-            "it waits for its start"
-        );
+        assert!(!must_remove(Status::Created, true, &created), "it waits for its start");
         let cleaned = Run {
             status: Status::Exited,
             started_at: 1,

@@ -11,9 +11,7 @@ use crate::service::records::Records;
 
 /// Restores the records and networks of running containers, and of all containers if no records existed at all.
 pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
-    let running = adopted
-        .iter()
-        .filter(|adopted| adopted.parent_container.is_none());
+    let running = adopted.iter().filter(|adopted| adopted.parent_container.is_none());
     let running: BTreeSet<&str> = running.map(|adopted| adopted.id.as_str()).collect();
     for id in directories.visible_ids() {
         let is_lost = !records.has(&id) && (records.are_new() || running.contains(id.as_str()));

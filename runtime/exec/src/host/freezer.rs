@@ -92,10 +92,7 @@ impl Freezer {
 
     fn set_frozen(&self, on: bool) -> Result<(), ExecError> {
         match self {
-            Self::V1(directory) => write(
-                &directory.join("freezer.state"),
-                if on { "FROZEN" } else { "THAWED" },
-            ),
+            Self::V1(directory) => write(&directory.join("freezer.state"), if on { "FROZEN" } else { "THAWED" }),
             Self::V2(directory) => write(&directory.join("cgroup.freeze"), if on { "1" } else { "0" }),
         }
     }

@@ -47,12 +47,7 @@ fn proc_fd_path(file: BorrowedFd<'_>) -> String {
 
 /// Sets a file's label. Ignores a file that has been deleted.
 fn set_label(file: BorrowedFd<'_>, label: &str) -> Result<(), Errno> {
-    match rustix::fs::setxattr(
-        proc_fd_path(file),
-        SELINUX_XATTR,
-        label.as_bytes(),
-        XattrFlags::empty(),
-    ) {
+    match rustix::fs::setxattr(proc_fd_path(file), SELINUX_XATTR, label.as_bytes(), XattrFlags::empty()) {
         Err(Errno::NOENT) => Ok(()),
         result => result,
     }
@@ -154,12 +149,7 @@ mod tests {
         for path in [&link, Path::new("/"), Path::new("/etc/../var")] {
             let error = relabel(path, "u:o:t").unwrap_err();
             let source = std::error::Error::source(&error).unwrap().to_string();
-            assert_eq!(
-                source,
-                "SELinux relabeling of it is not allowed",
-                "{}",
-                path.display()
-            );
+            assert_eq!(source, "SELinux relabeling of it is not allowed", "{}", path.display());
         }
         relabel(&outside.path().join("missing"), "u:o:t").unwrap_err();
     }

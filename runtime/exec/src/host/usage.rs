@@ -85,9 +85,7 @@ pub(crate) fn read(layout: &CgroupLayout, directory: &Path) -> Usage {
         CgroupLayout::V1 { .. } => {
             let file = |controller: &str, name: &str| {
                 let mount = layout.controller(controller);
-                mount.map_or_else(String::new, |mount| {
-                    read_or_empty(mount.join(directory).join(name))
-                })
+                mount.map_or_else(String::new, |mount| read_or_empty(mount.join(directory).join(name)))
             };
             read_v1(&file)
         }
@@ -264,9 +262,7 @@ mod tests {
     fn parses_cgroup_v2_files() {
         let file = |name: &str| {
             match name {
-                "cpu.stat" => {
-                    "usage_usec 500\nuser_usec 300\nsystem_usec 200\nnr_throttled 1\nthrottled_usec 8\n"
-                }
+                "cpu.stat" => "usage_usec 500\nuser_usec 300\nsystem_usec 200\nnr_throttled 1\nthrottled_usec 8\n",
                 "memory.current" => "4096\n",
                 "memory.max" => "8388608\n",
                 "memory.stat" => "inactive_file 12\n",
@@ -282,10 +278,7 @@ mod tests {
         assert_eq!((usage.memory.usage, usage.memory.limit), (4096, Some(8_388_608)));
         assert_eq!((usage.pids, usage.pids_limit), (1, Some(10)));
         assert_eq!(usage.io_bytes.len(), 2);
-        assert_eq!(
-            (usage.io_operations[1].value, usage.io_operations[1].major),
-            (2, 254)
-        );
+        assert_eq!((usage.io_operations[1].value, usage.io_operations[1].major), (2, 254));
     }
 
     #[test]

@@ -86,9 +86,7 @@ fn contexts_file() -> Option<String> {
             .find(|(key, _)| *key == "SELINUXTYPE")?
             .1
             .to_owned();
-        let path: PathBuf = Path::new(SELINUX_POLICY_DIR)
-            .join(policy)
-            .join(LEGACY_CONTEXTS_PATH);
+        let path: PathBuf = Path::new(SELINUX_POLICY_DIR).join(policy).join(LEGACY_CONTEXTS_PATH);
         read(&path)
     };
     read(Path::new(CONTEXTS_PATH)).or_else(old)
@@ -143,10 +141,7 @@ mod tests {
         };
         let own = |text: &str| Some(text.to_owned());
         let all = |_: &SelinuxContext| true;
-        assert_eq!(
-            shown(contexts(Some(text), &all)),
-            (own("u:r:t:s0"), own("u:o:f:s0"))
-        );
+        assert_eq!(shown(contexts(Some(text), &all)), (own("u:r:t:s0"), own("u:o:f:s0")));
         assert_eq!(
             shown(contexts(None, &all)),
             (own(DEFAULT_PROCESS_CONTEXT), own(DEFAULT_FILE_CONTEXT))

@@ -88,12 +88,7 @@ impl Keeper {
         if self.clients.len() >= MAX_CLIENTS {
             return Ok(None);
         }
-        let (ours, theirs) = socketpair(
-            AddressFamily::UNIX,
-            SocketType::STREAM,
-            SocketFlags::CLOEXEC,
-            None,
-        )?;
+        let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
         let ours = move_to_high_fd(ours);
         let number = self.next_client;
         self.next_client += 1;
@@ -176,12 +171,7 @@ impl Keeper {
         let Some(input) = &mut container.input else {
             return false;
         };
-        if !client.stdin
-            || client.input_closed
-            || client.draining
-            || !input.pending.is_empty()
-            || input.closing
-        {
+        if !client.stdin || client.input_closed || client.draining || !input.pending.is_empty() || input.closing {
             return false;
         }
         match recv(&client.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {

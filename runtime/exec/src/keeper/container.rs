@@ -19,10 +19,7 @@ const SIGKILL: i32 = 9;
 
 /// How long a start waits for a killed process with the same ID to exit before it fails. The event loop
 /// blocks meanwhile.
-const EXIT_TIMEOUT: Timespec = Timespec {
-    tv_sec: 1,
-    tv_nsec: 0,
-};
+const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// A container's lifecycle phase.
 #[derive(Debug)]

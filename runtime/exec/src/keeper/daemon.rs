@@ -11,9 +11,7 @@ use super::Keeper;
 use super::container::{Container, Phase};
 use super::poller::{Source, Token};
 use crate::channel;
-use crate::protocol::{
-    KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
-};
+use crate::protocol::{KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode};
 use crate::run_step::window;
 
 /// Maximum messages queued for a slow daemon. At the limit the connection is dropped; the next one receives
@@ -117,14 +115,7 @@ impl Keeper {
                     .containers
                     .get(&id)
                     .is_some_and(|container| container.signal(signal));
-                self.respond(
-                    number,
-                    if sent {
-                        Response::Done
-                    } else {
-                        Response::NotRunning
-                    },
-                );
+                self.respond(number, if sent { Response::Done } else { Response::NotRunning });
             }
             KeeperCommand::Forget { id } => {
                 self.forget(&id);
@@ -139,11 +130,7 @@ impl Keeper {
                 patient,
             } => match self.attach(&id, [stdin, stdout, stderr, raw]) {
                 Ok(Some(socket)) => {
-                    let response = if patient {
-                        Response::Attached
-                    } else {
-                        Response::Done
-                    };
+                    let response = if patient { Response::Attached } else { Response::Done };
                     self.respond_with_fd(number, response, Some(socket));
                 }
                 Ok(None) | Err(_) => self.respond(number, Response::TooManyClients),

@@ -125,10 +125,7 @@ impl LogFile {
         let Some(mut lost) = self.lost.take() else {
             return true;
         };
-        let (are, reason) = (
-            if lost.lines == 1 { "line is" } else { "lines are" },
-            &lost.reason,
-        );
+        let (are, reason) = (if lost.lines == 1 { "line is" } else { "lines are" }, &lost.reason);
         let text = format!("berth: {} {are} missing here: {reason}\n", lost.lines);
         let mut record = Vec::new();
         LineSplitter::new(Stream::Stderr).push(text.as_bytes(), &rfc3339(SystemTime::now()), &mut record);
@@ -142,11 +139,7 @@ impl LogFile {
 
     /// Writes as many records as fit. The error counts the lost records, including a partly written one.
     fn write_records(&mut self, records: &[u8]) -> Result<(), LostLines> {
-        let (end, mut result) = if self.torn {
-            self.write_some(b"\n")
-        } else {
-            (0, Ok(()))
-        };
+        let (end, mut result) = if self.torn { self.write_some(b"\n") } else { (0, Ok(())) };
         let mut written = 0;
         if result.is_ok() {
             (written, result) = self.write_some(records);
@@ -330,12 +323,7 @@ mod tests {
     fn rotation_renames_full_files_and_drops_oldest() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let limit = |max_files| {
-            Some(LogLimit {
-                max_size: 4,
-                max_files,
-            })
-        };
+        let limit = |max_files| Some(LogLimit { max_size: 4, max_files });
         let mut log = LogFile::open(&path, limit(3)).unwrap();
         for number in 0..7 {
             log.append(format!("{number}\n").as_bytes());

@@ -30,10 +30,7 @@ impl OrphanGroups {
 /// Reaps or kills the group's processes. Returns false if the group is empty.
 fn reap_or_kill(group: Pid) -> bool {
     loop {
-        match waitid(
-            WaitId::Pgid(Some(group)),
-            WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
-        ) {
+        match waitid(WaitId::Pgid(Some(group)), WaitIdOptions::EXITED | WaitIdOptions::NOHANG) {
             Ok(Some(_)) | Err(Errno::INTR) => {}
             Ok(None) => {
                 // A child is still in the group, so the group ID has not been reused.

@@ -51,12 +51,7 @@ impl Poller {
         })
     }
 
-    pub(super) fn watch(
-        &mut self,
-        fd: BorrowedFd<'_>,
-        source: Source,
-        flags: EventFlags,
-    ) -> Result<Token, Errno> {
+    pub(super) fn watch(&mut self, fd: BorrowedFd<'_>, source: Source, flags: EventFlags) -> Result<Token, Errno> {
         let number = self.next;
         self.next += 1;
         let flags = if matches!(source, Source::Process(_) | Source::Helper(_)) {

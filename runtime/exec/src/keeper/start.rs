@@ -22,8 +22,7 @@ use crate::channel::{self, Received};
 use crate::log::{self, Stream};
 use crate::prepare::{PlanInputs, PrepareError, PreparedPlan, own_namespaces, prepare};
 use crate::protocol::{
-    KeeperStep, MAX_ID_BYTES, MAX_STAGE_MESSAGE_BYTES, Response, StageMessage, StartFailure,
-    decode_stage_message,
+    KeeperStep, MAX_ID_BYTES, MAX_STAGE_MESSAGE_BYTES, Response, StageMessage, StartFailure, decode_stage_message,
 };
 use crate::reexec::{self, Reexec};
 use crate::stage::{self, Launch};
@@ -42,25 +41,14 @@ const MAX_MESSAGES_PER_POLL: usize = 32;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    pub(super) fn start(
-        &mut self,
-        number: u64,
-        descriptors: Vec<OwnedFd>,
-        is_gated: bool,
-        deadline: Option<Duration>,
-    ) {
+    pub(super) fn start(&mut self, number: u64, descriptors: Vec<OwnedFd>, is_gated: bool, deadline: Option<Duration>) {
         let result = read_plan(descriptors, is_gated).and_then(|start| self.launch(number, start, deadline));
         if let Err(failure) = result {
             self.respond(number, Response::Failed(failure));
         }
     }
 
-    fn launch(
-        &mut self,
-        number: u64,
-        start: StartRequest,
-        deadline: Option<Duration>,
-    ) -> Result<(), StartFailure> {
+    fn launch(&mut self, number: u64, start: StartRequest, deadline: Option<Duration>) -> Result<(), StartFailure> {
         let StartRequest {
             plan,
             plan_file,
@@ -91,12 +79,9 @@ impl Keeper {
             inputs.joined.push((kind, self.pidfd_of(other)?));
         }
         if inputs.gate.is_some() && reexec::may_be_traced(&plan) {
-            return Err(StartFailure::plan(
-                "a re-executed stage cannot wait on a network gate",
-            ));
+            return Err(StartFailure::plan("a re-executed stage cannot wait on a network gate"));
         }
-        let reexec =
-            reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
+        let reexec = reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
         let reexec = reexec
             .transpose()
             .map_err(|errno| keeper_failed(KeeperStep::Clone, errno))?;
@@ -124,12 +109,9 @@ impl Keeper {
     /// Returns a pidfd for a running container's main process.
     fn pidfd_of(&self, id: &str) -> Result<OwnedFd, StartFailure> {
         let container = self.containers.get(id);
-        let runs = |container: &&Container| {
-            matches!(container.phase, Phase::Running) && container.parent_container.is_none()
-        };
-        let process = container
-            .filter(runs)
-            .and_then(|container| container.process.as_ref());
+        let runs =
+            |container: &&Container| matches!(container.phase, Phase::Running) && container.parent_container.is_none();
+        let process = container.filter(runs).and_then(|container| container.process.as_ref());
         let not_running = || StartFailure::NotRunning { id: id.to_owned() };
         let copy = process.ok_or_else(not_running)?.fd.try_clone();
         copy.map_err(copy_failed)
@@ -196,10 +178,7 @@ impl Keeper {
                 deadline: Instant::now() + START_TIMEOUT,
             },
             process: Some(watched.process),
-            outputs: [
-                Output::new(Stream::Stdout, stdout),
-                Output::new(Stream::Stderr, stderr),
-            ],
+            outputs: [Output::new(Stream::Stdout, stdout), Output::new(Stream::Stderr, stderr)],
             input: watched.input.map(|pipe| new_input(pipe, plan.stdin)),
             stdin: plan.stdin,
             has_terminal,
@@ -264,8 +243,7 @@ impl Keeper {
             StageMessage::Failed { step, errno } => *fault = Some((step, errno)),
             StageMessage::Entered(pid) if !born => self.adopt_successor(id, pid)?,
             StageMessage::Terminal if !has_terminal => {
-                self.take_terminal(id, message.descriptors.into_iter().next()?)
-                    .ok()?;
+                self.take_terminal(id, message.descriptors.into_iter().next()?).ok()?;
             }
             StageMessage::Ready | StageMessage::Entered(_) | StageMessage::Terminal => return None,
         }
@@ -287,8 +265,7 @@ impl Keeper {
         let container = self.containers.get_mut(id)?;
         container.pid = pid.as_raw_nonzero().get();
         if let Phase::Starting {
-            is_final_process: born,
-            ..
+            is_final_process: born, ..
         } = &mut container.phase
         {
             *born = true;
@@ -308,11 +285,7 @@ impl Keeper {
     /// Takes the PTY master, used for output, input and resizing.
     fn take_terminal(&mut self, id: &str, master: OwnedFd) -> Result<(), Errno> {
         let copy = || master.try_clone().map_err(|_| Errno::MFILE);
-        let Some(container) = self
-            .containers
-            .get_mut(id)
-            .filter(|container| container.has_terminal)
-        else {
+        let Some(container) = self.containers.get_mut(id).filter(|container| container.has_terminal) else {
             return Err(Errno::INVAL);
         };
         rustix::fs::fcntl_setfl(&master, OFlags::NONBLOCK)?;
@@ -471,12 +444,7 @@ fn streams(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Resul
 
 /// Creates the report socket pair, with `SO_PASSCRED` so that the keeper can identify each sender.
 fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
-    let (ours, theirs) = socketpair(
-        AddressFamily::UNIX,
-        SocketType::SEQPACKET,
-        SocketFlags::CLOEXEC,
-        None,
-    )?;
+    let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     rustix::net::sockopt::set_socket_passcred(&ours, true)?;
     Ok((ours, theirs))
 }
@@ -511,20 +479,13 @@ fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<StartRequest, 
 /// Reads a plan from the beginning of its file.
 pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
     let mut file = File::from(file);
-    let length = file
-        .metadata()
-        .map_or(0, |metadata| metadata.len().min(MAX_PLAN_BYTES));
+    let length = file.metadata().map_or(0, |metadata| metadata.len().min(MAX_PLAN_BYTES));
     // One extra byte, so that detecting EOF needs no reallocation.
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
     let read = file
         .rewind()
         .and_then(|()| file.take(MAX_PLAN_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|error| {
-        keeper_failed(
-            KeeperStep::Plan,
-            Errno::from_io_error(&error).unwrap_or(Errno::IO),
-        )
-    })?;
+    read.map_err(|error| keeper_failed(KeeperStep::Plan, Errno::from_io_error(&error).unwrap_or(Errno::IO)))?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_PLAN_BYTES) {
         return Err(StartFailure::plan("the plan is too long"));
     }
@@ -533,10 +494,7 @@ pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
 fn copy_failed(error: std::io::Error) -> StartFailure {
-    keeper_failed(
-        KeeperStep::Clone,
-        Errno::from_io_error(&error).unwrap_or(Errno::IO),
-    )
+    keeper_failed(KeeperStep::Clone, Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
 fn keeper_failed(doing: KeeperStep, errno: Errno) -> StartFailure {
@@ -581,10 +539,7 @@ fn input_pipe(kind: Stdin) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> 
 fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<WatchedFd, Errno> {
     let fd = move_to_high_fd(fd);
     let token = poller.watch(fd.as_fd(), source, EventFlags::IN)?;
-    Ok(WatchedFd {
-        fd,
-        token: Some(token),
-    })
+    Ok(WatchedFd { fd, token: Some(token) })
 }
 
 /// Opens the cgroup for `CLONE_INTO_CGROUP`, if the plan names one.

@@ -31,9 +31,7 @@ impl Launcher {
     /// Whether a container is frozen; false if its cgroup does not exist.
     #[must_use]
     pub fn is_frozen(&self, group: &Path) -> bool {
-        freezer(group)
-            .and_then(|freezer| freezer.is_frozen())
-            .unwrap_or(false)
+        freezer(group).and_then(|freezer| freezer.is_frozen()).unwrap_or(false)
     }
 
     /// Writes updated resource limits, in order.

@@ -133,14 +133,12 @@ impl Connection {
             send(&self.socket, number, ask, descriptors)
         };
         let response = sent.and_then(|()| {
-            receiver
-                .recv_timeout(RESPONSE_TIMEOUT)
-                .map_err(|error| match error {
-                    RecvTimeoutError::Disconnected => ExecError::KeeperGone,
-                    RecvTimeoutError::Timeout => ExecError::Timeout {
-                        seconds: RESPONSE_TIMEOUT.as_secs(),
-                    },
-                })
+            receiver.recv_timeout(RESPONSE_TIMEOUT).map_err(|error| match error {
+                RecvTimeoutError::Disconnected => ExecError::KeeperGone,
+                RecvTimeoutError::Timeout => ExecError::Timeout {
+                    seconds: RESPONSE_TIMEOUT.as_secs(),
+                },
+            })
         });
         lock(&self.pending).remove(&number);
         response
@@ -199,10 +197,7 @@ impl Connection {
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
                 // If the receiver is gone, the keeper still retains the exit status.
-                let _ = reports.send(KeeperEvent::Exited {
-                    id,
-                    exit: exit(ended),
-                });
+                let _ = reports.send(KeeperEvent::Exited { id, exit: exit(ended) });
             }
             Message::Replaced => self.replaced.store(true, Ordering::Release),
             Message::Known(_) | Message::KeepsDeadlines | Message::KnowsGates => {}
@@ -225,20 +220,12 @@ impl Connection {
                 oom_killed: false,
                 finished_at: SystemTime::now(),
             };
-            let _ = reports.send(KeeperEvent::Exited {
-                id,
-                exit: unknown_exit,
-            });
+            let _ = reports.send(KeeperEvent::Exited { id, exit: unknown_exit });
         }
     }
 }
 
-fn send(
-    socket: &OwnedFd,
-    number: u64,
-    ask: KeeperCommand,
-    descriptors: &[BorrowedFd<'_>],
-) -> Result<(), ExecError> {
+fn send(socket: &OwnedFd, number: u64, ask: KeeperCommand, descriptors: &[BorrowedFd<'_>]) -> Result<(), ExecError> {
     let bytes = encode(&Request { number, ask });
     // Any send error means that the keeper is exiting or gone.
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
@@ -266,10 +253,7 @@ fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatu
                 answer: Response::Version(found),
                 ..
             }) => {
-                return Err(ExecError::KeeperVersion {
-                    found,
-                    wanted: VERSION,
-                });
+                return Err(ExecError::KeeperVersion { found, wanted: VERSION });
             }
             // An exit that raced with the handshake; the container list includes it too.
             Some(Message::Exited { .. }) => {}

@@ -18,10 +18,9 @@ pub(super) fn launch_error(plan: &Plan, failure: StartFailure) -> LaunchError {
         },
         StartFailure::Step { step, errno } => match plan.stage.get(step) {
             Some(StageStep::Exec(command)) => exec_error(command.name(), errno),
-            Some(StageStep::WorkingDirectory {
-                path,
-                existing: false,
-            }) if errno == libc::ENOTDIR => LaunchError::NotADirectory(path.clone()),
+            Some(StageStep::WorkingDirectory { path, existing: false }) if errno == libc::ENOTDIR => {
+                LaunchError::NotADirectory(path.clone())
+            }
             _ => LaunchError::Stage {
                 step: name(step),
                 source: std::io::Error::from_raw_os_error(errno),

@@ -14,9 +14,7 @@ use std::sync::mpsc::SyncSender;
 
 use rustix::fs::{MemfdFlags, OFlags};
 use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
-};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with};
 
 use super::connection::Connection;
 use super::{HostConfig, KeeperEvent, cgroups};
@@ -101,11 +99,8 @@ impl KeeperProcess {
         let Some(keeper) = child.or_else(|| running.find_map(|state| parent_of(state.pid))) else {
             return;
         };
-        let moved = cgroups::keeper_cgroups(&config.cgroup_parent).and_then(|groups| {
-            groups
-                .iter()
-                .try_for_each(|group| host::move_to_cgroup(group, keeper))
-        });
+        let moved = cgroups::keeper_cgroups(&config.cgroup_parent)
+            .and_then(|groups| groups.iter().try_for_each(|group| host::move_to_cgroup(group, keeper)));
         if let Err(error) = moved {
             tracing::warn!(%error, "cannot move the keeper out of the engine's cgroup: stopping the engine may kill all containers");
         }
@@ -152,9 +147,7 @@ impl KeeperProcess {
         }
         let path = config.run_dir.join(SOCKET_NAME);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(ExecError::path("removing", &path)(error))
-            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ExecError::path("removing", &path)(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -191,10 +184,7 @@ impl SocketDirectory {
 
     /// Addresses the socket through the directory's descriptor, because socket paths are limited to 107 bytes.
     fn address(&self) -> Result<SocketAddrUnix, Errno> {
-        SocketAddrUnix::new(format!(
-            "/proc/self/fd/{}/{SOCKET_NAME}",
-            self.directory.as_raw_fd()
-        ))
+        SocketAddrUnix::new(format!("/proc/self/fd/{}/{SOCKET_NAME}", self.directory.as_raw_fd()))
     }
 
     /// Returns `None` if no keeper is listening.
@@ -235,12 +225,7 @@ impl SocketDirectory {
 }
 
 fn socket() -> Result<OwnedFd, Errno> {
-    socket_with(
-        AddressFamily::UNIX,
-        SocketType::SEQPACKET,
-        SocketFlags::CLOEXEC,
-        None,
-    )
+    socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
 }
 
 /// Opens the sealed copy named by a hidden test setting, so that a thousand test engines can share it.

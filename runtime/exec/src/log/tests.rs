@@ -11,10 +11,7 @@ fn texts(chunks: &[&[u8]]) -> Vec<String> {
     lines.finish("T", &mut out);
     let record = |line: &str| {
         let value: serde_json::Value = serde_json::from_str(line).unwrap();
-        assert_eq!(
-            (&value["stream"], &value["time"]),
-            (&"stdout".into(), &"T".into())
-        );
+        assert_eq!((&value["stream"], &value["time"]), (&"stdout".into(), &"T".into()));
         value["log"].as_str().unwrap().to_owned()
     };
     String::from_utf8(out).unwrap().lines().map(record).collect()

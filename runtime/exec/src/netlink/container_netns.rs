@@ -15,9 +15,7 @@ use super::error::NetworkError;
 use super::message::Message;
 use super::socket::{Family, Socket};
 use super::sysctl::Sysctls;
-use super::{
-    Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, index, link_by_name, route, route6,
-};
+use super::{Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, index, link_by_name, route, route6};
 
 /// Opens a process's network namespace, which must not be the host's.
 ///

@@ -106,12 +106,11 @@ pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::R
             .text(IFLA_IFNAME, name)
             .attribute(IFLA_ADDRESS, &mac)
             .nested(IFLA_LINKINFO, |info| {
-                info.text(IFLA_INFO_KIND, "bridge")
-                    .nested(IFLA_INFO_DATA, |data| {
-                        data.attribute(IFLA_BR_STP_STATE, &0_u32.to_ne_bytes())
-                            .attribute(IFLA_BR_FORWARD_DELAY, &0_u32.to_ne_bytes())
-                            .attribute(IFLA_BR_MCAST_SNOOPING, &[0])
-                    })
+                info.text(IFLA_INFO_KIND, "bridge").nested(IFLA_INFO_DATA, |data| {
+                    data.attribute(IFLA_BR_STP_STATE, &0_u32.to_ne_bytes())
+                        .attribute(IFLA_BR_FORWARD_DELAY, &0_u32.to_ne_bytes())
+                        .attribute(IFLA_BR_MCAST_SNOOPING, &[0])
+                })
             }),
     )
 }
@@ -286,12 +285,7 @@ fn read_link(reply: &Reply) -> Option<Link> {
 }
 
 /// Adds an address to an interface, unless it is already assigned.
-pub(crate) fn add_address(
-    socket: &mut Socket,
-    index: u32,
-    address: Ipv4Addr,
-    prefix_len: u8,
-) -> io::Result<()> {
+pub(crate) fn add_address(socket: &mut Socket, index: u32, address: Ipv4Addr, prefix_len: u8) -> io::Result<()> {
     match socket.request(add_address_message(index, address, prefix_len)) {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
         result => result,
@@ -312,21 +306,14 @@ pub(crate) fn add_address_message(index: u32, address: Ipv4Addr, prefix_len: u8)
 }
 
 /// Removes an address from an interface, if it is assigned.
-pub(crate) fn remove_address(
-    socket: &mut Socket,
-    index: u32,
-    address: IpAddr,
-    prefix_len: u8,
-) -> io::Result<()> {
+pub(crate) fn remove_address(socket: &mut Socket, index: u32, address: IpAddr, prefix_len: u8) -> io::Result<()> {
     let (family, octets) = match address {
         IpAddr::V4(address) => (AF_INET, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, address.octets().to_vec()),
     };
     let mut fixed = [family, prefix_len, 0, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
-    let request = Message::new(RTM_DELADDR, 0)
-        .fixed(&fixed)
-        .attribute(IFA_LOCAL, &octets);
+    let request = Message::new(RTM_DELADDR, 0).fixed(&fixed).attribute(IFA_LOCAL, &octets);
     match socket.request(request) {
         Err(error) if error.raw_os_error() == Some(libc::EADDRNOTAVAIL) => Ok(()),
         result => result,
@@ -357,20 +344,7 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
 
 /// Builds the message that sets or replaces the default route via `gateway`.
 pub(crate) fn default_route(gateway: Ipv4Addr, index: u32) -> Message {
-    let fixed = [
-        AF_INET,
-        0,
-        0,
-        0,
-        RT_TABLE_MAIN,
-        RTPROT_BOOT,
-        0,
-        RTN_UNICAST,
-        0,
-        0,
-        0,
-        0,
-    ];
+    let fixed = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0];
     Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
         .fixed(&fixed)
         .attribute(RTA_GATEWAY, &gateway.octets())

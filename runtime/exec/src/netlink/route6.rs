@@ -22,12 +22,7 @@ const RTN_UNICAST: u8 = 1;
 const IFA_F_NODAD: u8 = 2;
 
 /// Adds an address to an interface, unless it is already assigned.
-pub(crate) fn add_address(
-    socket: &mut Socket,
-    index: u32,
-    address: Ipv6Addr,
-    prefix_len: u8,
-) -> io::Result<()> {
+pub(crate) fn add_address(socket: &mut Socket, index: u32, address: Ipv6Addr, prefix_len: u8) -> io::Result<()> {
     socket.request(add_address_message(index, address, prefix_len))
 }
 

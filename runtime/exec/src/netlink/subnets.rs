@@ -99,12 +99,7 @@ impl SubnetCache {
             } else if matches!(change.kind, RTM_NEWLINK | RTM_DELLINK) {
                 let (link, flags) = (read_u32(&change.payload, 4)?, read_u32(&change.payload, 8)?);
                 let is_down = change.kind == RTM_DELLINK || flags & IFF_UP == 0;
-                if is_down
-                    && self
-                        .routes
-                        .iter()
-                        .any(|route| route.link.is_none_or(|its| its == link))
-                {
+                if is_down && self.routes.iter().any(|route| route.link.is_none_or(|its| its == link)) {
                     return None;
                 }
             } else if change.kind != RTM_NEWROUTE {

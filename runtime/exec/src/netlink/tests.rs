@@ -18,8 +18,8 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 
 use super::{
-    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, connect, container_netns,
-    disconnect, ensure_bridge, flush_flows, remove_bridge, route, set_up_namespace, sysctl,
+    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, connect, container_netns, disconnect,
+    ensure_bridge, flush_flows, remove_bridge, route, set_up_namespace, sysctl,
 };
 use crate::nft::{self, PortForward};
 
@@ -114,19 +114,10 @@ fn observed_source(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
 }
 
 fn is_unreachable(address: Ipv4Addr, port: u16) -> bool {
-    TcpStream::connect_timeout(
-        &SocketAddr::V4(SocketAddrV4::new(address, port)),
-        UNREACHABLE_TIMEOUT,
-    )
-    .is_err()
+    TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), UNREACHABLE_TIMEOUT).is_err()
 }
 
-fn published(
-    host_address: impl Into<IpAddr>,
-    host_port: u16,
-    address: impl Into<IpAddr>,
-    port: u16,
-) -> PortForward {
+fn published(host_address: impl Into<IpAddr>, host_port: u16, address: impl Into<IpAddr>, port: u16) -> PortForward {
     PortForward {
         protocol: Protocol::Tcp,
         host_address: host_address.into(),
@@ -150,11 +141,7 @@ fn interfaces() -> Vec<String> {
 fn published_port_is_reachable_from_host_and_containers() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
         in_host_netns(|| {
-            sysctl::set_if_exists(
-                "net/bridge/bridge-nf-call-iptables",
-                bridged_packets_pass_netfilter,
-            )
-            .unwrap();
+            sysctl::set_if_exists("net/bridge/bridge-nf-call-iptables", bridged_packets_pass_netfilter).unwrap();
             let bridge = bridge();
             ensure_bridge(&bridge).unwrap();
             nft::ensure_table(TABLE, &bridge).unwrap();
@@ -301,10 +288,7 @@ fn network_without_masquerade_keeps_source_address() {
             web.address.to_string(),
             "the source address is kept and the reply arrives"
         );
-        assert!(
-            inside(&outside, || is_unreachable(web.address, 80)),
-            "not published"
-        );
+        assert!(inside(&outside, || is_unreachable(web.address, 80)), "not published");
     });
 }
 
@@ -344,9 +328,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
         let (first, second) = (endpoint(&bridge, 2), endpoint(&bridge, 3));
         let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
         let receivers = namespaces.each_ref().map(|namespace| {
-            let socket = inside(namespace, || {
-                UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap()
-            });
+            let socket = inside(namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
             socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             socket
         });
@@ -375,9 +357,7 @@ fn publishing_udp_port_redirects_existing_flow() {
         nft::ensure_table(TABLE, &bridge).unwrap();
         let endpoint = endpoint(&bridge, 2);
         let namespace = connect(&endpoint).unwrap();
-        let receiver = inside(&namespace, || {
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap()
-        });
+        let receiver = inside(&namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
         receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
         let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = PortForward {
@@ -526,14 +506,9 @@ fn teardown_removes_interfaces_and_table() {
             "1",
             "others may rely on it by now"
         );
-        let rules = std::process::Command::new("nft")
-            .args(["list", "tables"])
-            .output();
+        let rules = std::process::Command::new("nft").args(["list", "tables"]).output();
         if let Ok(rules) = rules {
-            assert_eq!(
-                String::from_utf8_lossy(&rules.stdout),
-                "table inet berth_forwarding\n"
-            );
+            assert_eq!(String::from_utf8_lossy(&rules.stdout), "table inet berth_forwarding\n");
         }
     });
 }
@@ -556,16 +531,8 @@ fn engines_share_a_host() {
         let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
         serve(&namespaces[0], 80);
         serve(&namespaces[1], 80);
-        nft::publish(
-            "one",
-            &[published(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)],
-        )
-        .unwrap();
-        nft::publish(
-            "two",
-            &[published(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)],
-        )
-        .unwrap();
+        nft::publish("one", &[published(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)]).unwrap();
+        nft::publish("two", &[published(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)]).unwrap();
         observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
         observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
         assert!(inside(&namespaces[0], || is_unreachable(second.address, 80)));
@@ -594,11 +561,7 @@ fn external_bridge_is_not_removed() {
         remove_bridge(&bridge, None).unwrap();
         let left = route::link(&mut socket, &bridge.name).unwrap();
         assert_eq!(left.as_ref().map(|link| link.kind.as_str()), Some("bridge"));
-        assert_eq!(
-            addresses(&mut socket),
-            0,
-            "the address that was assigned is removed"
-        );
+        assert_eq!(addresses(&mut socket), 0, "the address that was assigned is removed");
         remove_bridge(&bridge, None).unwrap();
         // Berth's own bridge is removed, even if another engine process created it.
         let link = left.unwrap();
@@ -707,10 +670,7 @@ fn container_without_network_has_only_loopback() {
         let seen = inside(&namespace, || observed_source(Ipv4Addr::LOCALHOST, 80)).unwrap();
         assert_eq!(seen, "127.0.0.1");
         assert!(inside(&namespace, || {
-            UdpSocket::bind("0.0.0.0:0")
-                .unwrap()
-                .connect("192.0.2.1:1")
-                .is_err()
+            UdpSocket::bind("0.0.0.0:0").unwrap().connect("192.0.2.1:1").is_err()
         }));
     });
 }

@@ -132,11 +132,7 @@ impl Prefix {
             IpAddr::V4(address) => address.octets().to_vec(),
             IpAddr::V6(address) => address.octets().to_vec(),
         };
-        bytes
-            .iter()
-            .zip(self.mask())
-            .map(|(byte, mask)| byte & mask)
-            .collect()
+        bytes.iter().zip(self.mask()).map(|(byte, mask)| byte & mask).collect()
     }
 }
 
@@ -225,11 +221,7 @@ impl Expression {
             }
             Self::ToHost => {
                 let list = expression(list, "fib", |fib| {
-                    number(
-                        number(number(fib, 1, REGISTER), 2, FIB_RESULT_TYPE),
-                        3,
-                        FIB_DESTINATION,
-                    )
+                    number(number(number(fib, 1, REGISTER), 2, FIB_RESULT_TYPE), 3, FIB_DESTINATION)
                 });
                 compare(list, EQUAL, &ROUTE_LOCAL.to_ne_bytes())
             }
@@ -339,11 +331,7 @@ fn match_conntrack(list: Message, key: u32, bits: u32) -> Message {
 }
 
 fn translate(list: Message, map: &str, family: u8) -> Message {
-    let port = if family == NFPROTO_IPV6 {
-        REG32_04
-    } else {
-        REG32_01
-    };
+    let port = if family == NFPROTO_IPV6 { REG32_04 } else { REG32_01 };
     let list = expression(list, "lookup", |lookup| {
         number(number(lookup.text(1, map), 2, REGISTER), 3, REGISTER)
     });

@@ -84,14 +84,10 @@ impl ForwardingGuards {
             return Self::default();
         }
         let kept: Vec<&str> = lines.collect();
-        let is_on = |forwarding: &&Forwarding| {
-            get_setting(forwarding.setting).is_ok_and(|found| found.as_deref() == Some("1"))
-        };
+        let is_on =
+            |forwarding: &&Forwarding| get_setting(forwarding.setting).is_ok_and(|found| found.as_deref() == Some("1"));
         let both = [&IPV4, &IPV6].into_iter().filter(is_on);
-        Self(
-            both.filter(|forwarding| kept.contains(&forwarding.guard))
-                .collect(),
-        )
+        Self(both.filter(|forwarding| kept.contains(&forwarding.guard)).collect())
     }
 
     /// Lists the guard tables that currently exist.

@@ -47,7 +47,5 @@ fn replace_redirects(table: &str, ports: &[PortForward], doing: &'static str) ->
     transaction.chain("outgoing", OUTPUT, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
     let elements: Vec<_> = ports.iter().map(PortForward::element).collect();
     transaction.add(&ADDRESS_MAP, &elements);
-    transaction
-        .commit(&mut socket)
-        .map_err(NetworkError::kernel(doing))
+    transaction.commit(&mut socket).map_err(NetworkError::kernel(doing))
 }

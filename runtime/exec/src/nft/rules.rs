@@ -9,8 +9,8 @@ use std::net::Ipv6Addr;
 
 use super::NetworkConfig;
 use super::expression::Expression::{
-    Accept, DnatByAddress, DnatByAddress6, DnatByPort, DnatByPort6, Drop, Established, From, In,
-    InputInterface, Ipv4, Ipv6, Masquerade, NotIn, To, To6, ToHost, Translated,
+    Accept, DnatByAddress, DnatByAddress6, DnatByPort, DnatByPort6, Drop, Established, From, In, InputInterface, Ipv4,
+    Ipv6, Masquerade, NotIn, To, To6, ToHost, Translated,
 };
 use super::expression::Field::{self, Destination, Source};
 use super::expression::{Comparison, Expression, Prefix};

@@ -64,10 +64,7 @@ impl Set {
 
 /// A network's gateway addresses and prefix lengths.
 fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> {
-    let four = (
-        network.bridge.address.into(),
-        Prefix::V4(network.bridge.prefix_len),
-    );
+    let four = (network.bridge.address.into(), Prefix::V4(network.bridge.prefix_len));
     let six = network
         .ipv6
         .map(|(address, length)| (address.into(), Prefix::V6(length)));
@@ -76,20 +73,14 @@ fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> 
 
 /// The distinct prefix lengths of the networks' subnets.
 pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
-    networks
-        .iter()
-        .flat_map(addresses)
-        .map(|(_, prefix)| prefix)
-        .collect()
+    networks.iter().flat_map(addresses).map(|(_, prefix)| prefix).collect()
 }
 
 /// The keys of every set that these networks' rules use. Some sets may be empty.
 pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec<u8>>> {
     let mut sets: BTreeMap<Set, BTreeSet<Vec<u8>>> = BTreeMap::new();
     let mut add = |set, parts: &[&[u8]], belongs: bool| {
-        sets.entry(set)
-            .or_default()
-            .extend(belongs.then(|| parts.concat()));
+        sets.entry(set).or_default().extend(belongs.then(|| parts.concat()));
     };
     for network in networks {
         let (bridge, internal) = (interface(&network.bridge.name), network.internal);
@@ -102,11 +93,7 @@ pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec
             // Without masquerading, replies are addressed directly to containers, so filtering is left to the
             // forward chain.
             add(Set::Hidden(prefix), &[&subnet], network.masquerade || internal);
-            add(
-                Set::Masqueraded(prefix),
-                &[&subnet],
-                network.masquerade && !internal,
-            );
+            add(Set::Masqueraded(prefix), &[&subnet], network.masquerade && !internal);
             add(Set::OnBridge(prefix), &[&subnet, &bridge], true);
             add(Set::SameSubnet(prefix), &[&subnet, &subnet], true);
             if let IpAddr::V6(address) = address {

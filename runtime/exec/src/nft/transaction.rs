@@ -138,10 +138,7 @@ impl Transaction {
         let numbers = [
             (4, key.iter().fold(0, |kinds, field| kinds << 6 | field.kind())),
             (5, key.iter().map(|field| field.bytes()).sum()),
-            (
-                10,
-                FIRST_ID + u32::try_from(self.messages.len()).unwrap_or_default(),
-            ),
+            (10, FIRST_ID + u32::try_from(self.messages.len()).unwrap_or_default()),
         ];
         let mut message = self.message(NEW_SET, NLM_F_CREATE).text(2, &name);
         for (kind, value) in numbers {
@@ -151,8 +148,7 @@ impl Transaction {
             message = message.attribute(13, &HOST_ORDER.concat());
         }
         self.messages.push(message);
-        self.messages
-            .push(self.message(DELETE_ELEMENTS, 0).text(2, &name));
+        self.messages.push(self.message(DELETE_ELEMENTS, 0).text(2, &name));
     }
 
     /// Adds keys to a set, ignoring those already present.
@@ -205,21 +201,14 @@ impl Transaction {
         });
     }
 
-    fn elements<E>(
-        &mut self,
-        kind: u16,
-        flags: u16,
-        set: &str,
-        elements: &[E],
-        put: impl Fn(Message, &E) -> Message,
-    ) {
+    fn elements<E>(&mut self, kind: u16, flags: u16, set: &str, elements: &[E], put: impl Fn(Message, &E) -> Message) {
         /// An element list must fit in a 64 KiB attribute; each element takes about 60 bytes.
         const LIST_LIMIT: usize = 256;
         for batch in elements.chunks(LIST_LIMIT) {
             let message = self.message(kind, flags).text(2, set).nested(ELEMENTS, |list| {
-                batch.iter().fold(list, |list, element| {
-                    list.nested(ELEMENT, |one| put(one, element))
-                })
+                batch
+                    .iter()
+                    .fold(list, |list, element| list.nested(ELEMENT, |one| put(one, element)))
             });
             self.messages.push(message);
         }
@@ -269,27 +258,18 @@ pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> 
     let ours = replies
         .iter()
         .any(|reply| marked_name(&reply.payload).is_some_and(|name| name == table));
-    Ok(if ours {
-        TableOwner::Ours
-    } else {
-        TableOwner::Foreign
-    })
+    Ok(if ours { TableOwner::Ours } else { TableOwner::Foreign })
 }
 
 /// The names of all tables with Berth's marker.
 pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
     let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed(&[INET, 0, 0, 0]))?;
-    Ok(replies
-        .iter()
-        .filter_map(|reply| marked_name(&reply.payload))
-        .collect())
+    Ok(replies.iter().filter_map(|reply| marked_name(&reply.payload)).collect())
 }
 
 /// Whether the iptables `filter` table exists for this address family.
 pub(super) fn has_filter(socket: &mut Socket, family: u8) -> io::Result<bool> {
-    let table = Message::new(GET_TABLE, 0)
-        .fixed(&[family, 0, 0, 0])
-        .text(1, "filter");
+    let table = Message::new(GET_TABLE, 0).fixed(&[family, 0, 0, 0]).text(1, "filter");
     match socket.get(table) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -320,9 +300,7 @@ pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize>
 /// The ruleset generation ID, which changes with every nftables update by any program.
 pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
     let replies = socket.get(Message::new(GET_GENERATION, 0).fixed(&[0; 4]))?;
-    let number = replies
-        .first()
-        .and_then(|reply| attribute(reply.payload.get(4..)?, 1));
+    let number = replies.first().and_then(|reply| attribute(reply.payload.get(4..)?, 1));
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
@@ -338,10 +316,7 @@ pub(super) fn elements(socket: &mut Socket, table: &str, set: &str) -> io::Resul
     let replies = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, set))?;
     let mut found = Vec::new();
     for reply in &replies {
-        let list = reply
-            .payload
-            .get(4..)
-            .and_then(|parts| attribute(parts, ELEMENTS));
+        let list = reply.payload.get(4..).and_then(|parts| attribute(parts, ELEMENTS));
         for (kind, element) in crate::netlink::attributes(list.unwrap_or_default()) {
             let part = |wanted| attribute(element, wanted).and_then(|part| attribute(part, VALUE));
             if let (ELEMENT, Some(key)) = (kind, part(ELEMENT_KEY)) {

@@ -246,9 +246,7 @@ fn exec_plan_cannot_modify_container() {
         vec![enter(), StageStep::PivotRoot, fork(), exec()],
         vec![
             enter(),
-            StageStep::JoinCgroup {
-                tasks: "/tasks".into(),
-            },
+            StageStep::JoinCgroup { tasks: "/tasks".into() },
             fork(),
             exec(),
         ],

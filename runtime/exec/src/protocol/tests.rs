@@ -52,10 +52,7 @@ fn messages_round_trip() {
         },
         KeeperCommand::End,
     ] {
-        assert_round_trips(Request {
-            number: u64::MAX,
-            ask,
-        });
+        assert_round_trips(Request { number: u64::MAX, ask });
     }
     let exit = ExitRecord {
         code: 137,
@@ -163,10 +160,7 @@ fn protocol_2_wire_format_is_stable() {
             response(Response::Version(2)),
             r#"{"Answer":{"number":1,"answer":{"Version":2}}}"#,
         ),
-        (
-            response(Response::Done),
-            r#"{"Answer":{"number":1,"answer":"Done"}}"#,
-        ),
+        (response(Response::Done), r#"{"Answer":{"number":1,"answer":"Done"}}"#),
         (
             response(Response::Attached),
             r#"{"Answer":{"number":1,"answer":"Attached"}}"#,
@@ -195,11 +189,7 @@ fn protocol_2_wire_format_is_stable() {
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&request)).unwrap(), text);
     // A request from an older daemon.
-    let text =
-        r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
+    let text = r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
     let request: Request = decode(text.as_bytes()).unwrap();
-    assert!(matches!(
-        request.ask,
-        KeeperCommand::Attach { patient: false, .. }
-    ));
+    assert!(matches!(request.ask, KeeperCommand::Attach { patient: false, .. }));
 }

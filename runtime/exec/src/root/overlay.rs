@@ -11,8 +11,7 @@ use std::thread;
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount,
-    open_tree,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount, mount_change, move_mount, open_tree,
 };
 
 use super::{FULL_COPY_UP_OPTIONS, RootLayers};
@@ -28,8 +27,7 @@ const MAX_OPTIONS_BYTES: usize = 4096;
 
 /// Mounts the overlay with `mount(2)`. With `users`, the lower layers are ID-mapped.
 pub(crate) fn mount_by_options(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
-    thread::scope(|scope| scope.spawn(|| mount_in_private_namespace(layers, users)).join())
-        .unwrap_or(Err(Errno::IO))
+    thread::scope(|scope| scope.spawn(|| mount_in_private_namespace(layers, users)).join()).unwrap_or(Err(Errno::IO))
 }
 
 fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
@@ -50,13 +48,7 @@ fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) ->
     // After `unshare`, the working directory is private to this thread.
     rustix::process::chdir(PROC_FD_DIR)?;
     let options = std::ffi::CString::new(options).map_err(|_| Errno::INVAL)?;
-    mount(
-        "overlay",
-        &layers.upper,
-        "overlay",
-        MountFlags::empty(),
-        &*options,
-    )?;
+    mount("overlay", &layers.upper, "overlay", MountFlags::empty(), &*options)?;
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     open_tree(CWD, &layers.upper, flags)
 }

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use berth_exec::{ExecError, LaunchError};
 use berth_plan::{
-    Credentials, DeviceControl, DeviceKind, DeviceRule, HostMount, HostStep, MountFlags, Plan, StageStep,
-    Stdin,
+    Credentials, DeviceControl, DeviceKind, DeviceRule, HostMount, HostStep, MountFlags, Plan, StageStep, Stdin,
 };
 
 use crate::exec_processes;
@@ -34,10 +33,7 @@ pub(crate) const ALL: [(&str, Case); 32] = [
         "sysctl_bypasses_mount_over_proc_sys",
         sysctl_bypasses_mount_over_proc_sys,
     ),
-    (
-        "account_files_cannot_escape_root",
-        account_files_cannot_escape_root,
-    ),
+    ("account_files_cannot_escape_root", account_files_cannot_escape_root),
     (
         "missing_or_non_executable_command_fails",
         missing_or_non_executable_command_fails,
@@ -59,10 +55,7 @@ pub(crate) const ALL: [(&str, Case); 32] = [
         "reconnects_after_keeper_socket_is_deleted",
         recovery::reconnects_after_keeper_socket_is_deleted,
     ),
-    (
-        "deleted_network_is_restored",
-        recovery::deleted_network_is_restored,
-    ),
+    ("deleted_network_is_restored", recovery::deleted_network_is_restored),
     (
         "a_stage_waits_for_its_interface",
         start_scaling::a_stage_waits_for_its_interface,
@@ -77,14 +70,8 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ),
     ("out_of_memory", out_of_memory),
     ("terminals", exec_processes::terminals),
-    (
-        "exec_runs_inside_container",
-        exec_processes::exec_runs_inside_container,
-    ),
-    (
-        "every_exec_gets_a_response",
-        exec_processes::every_exec_gets_a_response,
-    ),
+    ("exec_runs_inside_container", exec_processes::exec_runs_inside_container),
+    ("every_exec_gets_a_response", exec_processes::every_exec_gets_a_response),
     (
         "exec_dies_with_its_container",
         exec_processes::exec_dies_with_its_container,
@@ -130,9 +117,7 @@ fn exits(world: &LaunchFixture) {
 
 fn container_has_own_namespaces(world: &LaunchFixture) {
     let kinds = ["mnt", "pid", "uts", "ipc", "net", "cgroup"];
-    let script = kinds
-        .map(|kind| format!("readlink /proc/self/ns/{kind}"))
-        .join(";")
+    let script = kinds.map(|kind| format!("readlink /proc/self/ns/{kind}")).join(";")
         + "; hostname; echo $$; readlink /proc/self; cat /proc/self/oom_score_adj; cat /proc/self/cgroup";
     let (_, log) = world.run("own", &["sh", "-c", &script]);
     let mut lines = log.lines();
@@ -164,23 +149,12 @@ fn kernel_paths_are_masked(world: &LaunchFixture) {
     let plain: Vec<_> = log
         .lines()
         .filter(|line| {
-            !line.starts_with("sh:") && !line.starts_with("ls:") && !line.starts_with('/')
-                || *line == "/home/here"
+            !line.starts_with("sh:") && !line.starts_with("ls:") && !line.starts_with('/') || *line == "/home/here"
         })
         .collect();
     assert_eq!(
         plain,
-        [
-            "0",
-            "zero",
-            "1",
-            "here",
-            "/home/here",
-            "fd",
-            "mqueue",
-            "null",
-            "zero"
-        ],
+        ["0", "zero", "1", "here", "/home/here", "fd", "mqueue", "null", "zero"],
         "{log}"
     );
 }
@@ -328,8 +302,7 @@ fn cgroup_v2(world: &LaunchFixture) {
     wait_for("the container's output", || world.log("two").contains("0::/\n"));
     let log = world.log("two");
     assert!(
-        log.contains("/dev/zero: Operation not permitted")
-            || log.contains("'/dev/zero': Operation not permitted"),
+        log.contains("/dev/zero: Operation not permitted") || log.contains("'/dev/zero': Operation not permitted"),
         "{log}"
     );
     assert!(!log.contains("/dev/null"), "{log}");
@@ -372,8 +345,7 @@ fn binds(world: &LaunchFixture) {
         .iter()
         .position(|step| *step == StageStep::PivotRoot)
         .unwrap();
-    plan.stage
-        .insert(index, bind(source.join("file"), "/etc/one", false));
+    plan.stage.insert(index, bind(source.join("file"), "/etc/one", false));
     plan.stage.insert(index, bind(source.clone(), "/mnt/a", true));
     let (_, log) = world.run_plan(&plan);
     assert!(
@@ -397,8 +369,7 @@ fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
         }
     }
     let pivot = plan.stage.iter().position(|step| *step == StageStep::PivotRoot);
-    plan.stage
-        .insert(pivot.unwrap(), bind(volume, "/proc/sys", false));
+    plan.stage.insert(pivot.unwrap(), bind(volume, "/proc/sys", false));
     let started = world.start(&plan).unwrap();
     let seen = thread::spawn(move || {
         let network = fs::File::open(format!("/proc/{}/ns/net", started.pid)).unwrap();
@@ -431,10 +402,7 @@ fn missing_or_non_executable_command_fails(world: &LaunchFixture) {
     };
     let error = start("nope");
     assert!(matches!(error, LaunchError::NotFound(_)));
-    assert_eq!(
-        error.to_string(),
-        "exec: \"nope\": executable file not found in $PATH"
-    );
+    assert_eq!(error.to_string(), "exec: \"nope\": executable file not found in $PATH");
     let error = start("/nope");
     assert_eq!(
         error.to_string(),
@@ -458,9 +426,7 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
         let table = berth_exec::nft::list_published(&world.tag).unwrap();
         assert!(table.is_empty(), "{table:?}");
         TcpListener::bind("0.0.0.0:39471").expect("the port is free again");
-        wait_for("mounts, cgroups and interfaces to be gone", || {
-            leftovers() == before
-        });
+        wait_for("mounts, cgroups and interfaces to be gone", || leftovers() == before);
         error
     };
     let error = fail(|plan| {
@@ -492,10 +458,7 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
             },
         );
     });
-    assert_eq!(
-        error.to_string(),
-        "hide ../up: the path is not absolute and clean"
-    );
+    assert_eq!(error.to_string(), "hide ../up: the path is not absolute and clean");
     // This profile is not loaded, so the step fails with or without AppArmor.
     let error = fail(|plan| {
         let index = plan.stage.len() - 5;
@@ -609,9 +572,7 @@ fn slow_reader(world: &LaunchFixture) {
 const NOISE_LINES: usize = 40_000;
 
 fn noise(then: &str) -> String {
-    format!(
-        "i=0; while [ $i -lt {NOISE_LINES} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}"
-    )
+    format!("i=0; while [ $i -lt {NOISE_LINES} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}")
 }
 
 /// Waits until backpressure blocks the container's output. Returns the bytes logged so far.
@@ -634,9 +595,7 @@ fn reader_that_pauses(world: &LaunchFixture) {
     wait_until_blocked(world, "held");
     // Output resumes when the slow client disconnects.
     drop(client);
-    wait_for("the rest of the output", || {
-        world.log("held").len() == 33 * NOISE_LINES
-    });
+    wait_for("the rest of the output", || world.log("held").len() == 33 * NOISE_LINES);
     world.with(|launcher| launcher.signal("held", 9)).unwrap();
     world.exit_of("held");
     world.finish(&plan);
@@ -721,10 +680,7 @@ fn keeper_dies(world: &LaunchFixture) {
     let plan = world.plan("orphan", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap();
-    let parent = status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:\t"))
-        .unwrap();
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let program = fs::read_link(format!("/proc/{parent}/exe")).unwrap();
     assert!(
         program.to_string_lossy().starts_with("/memfd:berth-keeper"),
@@ -766,25 +722,14 @@ fn bridge(world: &LaunchFixture) {
     stream.write_all(b"answer\n").unwrap();
     drop(stream);
     assert_eq!(world.exit_of("net").code, 0);
-    assert!(
-        world.log("net").contains(" 0% packet loss"),
-        "{}",
-        world.log("net")
-    );
+    assert!(world.log("net").contains(" 0% packet loss"), "{}", world.log("net"));
     world.finish(&plan);
 }
 
 fn published_port(world: &LaunchFixture) {
-    let port = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let plan = {
-        let mut plan = world.plan(
-            "web",
-            &["sh", "-c", "while true; do echo served | nc -l -p 80; done"],
-        );
+        let mut plan = world.plan("web", &["sh", "-c", "while true; do echo served | nc -l -p 80; done"]);
         world.connect(&mut plan, 3, Some((port, 80)));
         plan
     };

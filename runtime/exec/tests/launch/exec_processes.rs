@@ -6,9 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use berth_exec::{AttachStreams, ExecError, LaunchError};
-use berth_plan::{
-    Credentials, MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, StageStep, Stdin, TerminalSize,
-};
+use berth_plan::{Credentials, MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, StageStep, Stdin, TerminalSize};
 
 use crate::fixture::{CAPABILITIES, LaunchFixture, TIMEOUT, exec, wait_for};
 
@@ -49,10 +47,7 @@ fn with_terminal(mut plan: Plan) -> Plan {
         target: "/dev/pts".into(),
         strict: true,
         flags: MountFlags::default(),
-        options: vec![
-            MountOption::flag("newinstance"),
-            MountOption::new("ptmxmode", "0666"),
-        ],
+        options: vec![MountOption::flag("newinstance"), MountOption::new("ptmxmode", "0666")],
     };
     plan.stage.insert(pivot, StageStep::Mount(pts));
     plan.stdin = Stdin::Open;
@@ -61,10 +56,7 @@ fn with_terminal(mut plan: Plan) -> Plan {
 
 fn terminal(console: bool) -> StageStep {
     StageStep::Terminal {
-        size: TerminalSize {
-            rows: 20,
-            columns: 30,
-        },
+        size: TerminalSize { rows: 20, columns: 30 },
         console,
     }
 }

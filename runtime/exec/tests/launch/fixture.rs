@@ -11,12 +11,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_exec::{
-    AdoptedContainer, AttachStreams, BridgeConfig, Exit, HostConfig, KeeperEvent, LaunchError, Launcher,
-    Root, RootLayers, Started,
+    AdoptedContainer, AttachStreams, BridgeConfig, Exit, HostConfig, KeeperEvent, LaunchError, Launcher, Root,
+    RootLayers, Started,
 };
 use berth_plan::{
-    CgroupLayout, Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, HostStep,
-    MountFlags, MountOption, NewMount, Node, PLAN_VERSION, Plan, Protocol, StageStep, Stdin,
+    CgroupLayout, Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, HostStep, MountFlags,
+    MountOption, NewMount, Node, PLAN_VERSION, Plan, Protocol, StageStep, Stdin,
 };
 
 /// Timeout for every wait in these tests.
@@ -267,9 +267,7 @@ impl LaunchFixture {
             log_limit: None,
             stdin: Stdin::Null,
             born_in: None,
-            oom_counter: self
-                .tree("memory")
-                .map(|tree| tree.join(id).join("memory.oom_control")),
+            oom_counter: self.tree("memory").map(|tree| tree.join(id).join("memory.oom_control")),
             host: self.host_steps(id),
             stage: self.stage_steps(id, command),
         }
@@ -332,8 +330,7 @@ impl LaunchFixture {
                 value: "0".to_owned(),
             },
         ]);
-        let readonly =
-            ["/proc/sys", "/proc/not/there"].map(|path| StageStep::ReadonlyPath { path: path.into() });
+        let readonly = ["/proc/sys", "/proc/not/there"].map(|path| StageStep::ReadonlyPath { path: path.into() });
         steps.extend(readonly);
         let masked = [
             "/proc/timer_list",

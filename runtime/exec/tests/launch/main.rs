@@ -59,9 +59,7 @@ fn run(case: fn(&LaunchFixture)) {
         case(&world);
     }));
     world.tear_down();
-    fixture::wait_for("nothing to be left on the host", || {
-        fixture::leftovers() == before
-    });
+    fixture::wait_for("nothing to be left on the host", || fixture::leftovers() == before);
     if let Err(panic) = outcome {
         std::panic::resume_unwind(panic);
     }

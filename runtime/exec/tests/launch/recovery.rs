@@ -45,13 +45,7 @@ pub(crate) fn reconnects_after_keeper_socket_is_deleted(world: &LaunchFixture) {
 }
 
 pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
-    let free = || {
-        TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port()
-    };
+    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let serve = ["sh", "-c", "while true; do echo served | nc -l -p 80; done"];
     let mut plans = Vec::new();
     for (name, last) in [("one", 3), ("two", 4)] {
@@ -62,10 +56,7 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     let (one, port) = &plans[0];
     world.start(one).unwrap();
     wait_for("a response", || responds(*port));
-    assert!(
-        !world.with(|launcher| launcher.repair_networks()),
-        "nothing is missing"
-    );
+    assert!(!world.with(|launcher| launcher.repair_networks()), "nothing is missing");
     let tag = &world.tag;
     let table = format!("delete table inet {tag}");
     let bridge = format!("link delete {tag}");

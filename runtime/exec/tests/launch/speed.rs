@@ -12,8 +12,7 @@ const ROUNDS: u8 = 50;
 pub(crate) fn measure() {
     let world = LaunchFixture::new();
     world.set_up();
-    let (started, ended): (Vec<_>, Vec<_>) =
-        crate::exec_processes::measure(&world, ROUNDS).into_iter().unzip();
+    let (started, ended): (Vec<_>, Vec<_>) = crate::exec_processes::measure(&world, ROUNDS).into_iter().unzip();
     println!("exec: start {:?}, end {:?}", median(&started), median(&ended));
     world.tear_down();
     for network in [false, true] {
@@ -33,9 +32,7 @@ pub(crate) fn measure() {
                 connect.push(time_network(&plan));
             }
             let start_time = Instant::now();
-            world
-                .with(|launcher| launcher.start(&plan, mounted, None))
-                .unwrap();
+            world.with(|launcher| launcher.start(&plan, mounted, None)).unwrap();
             start.push(start_time.elapsed());
             let start_time = Instant::now();
             world.exit_of(&plan.id);

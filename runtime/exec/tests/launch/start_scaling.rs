@@ -30,8 +30,7 @@ pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     let before = leftovers();
     let mut plan = world.plan("astray", &["echo", "ran"]);
     world.connect(&mut plan, 2, None);
-    plan.stage
-        .retain(|step| !matches!(step, StageStep::Sysctl { .. }));
+    plan.stage.retain(|step| !matches!(step, StageStep::Sysctl { .. }));
     for step in &mut plan.host {
         if let HostStep::Network { endpoint } = step {
             endpoint.gateway = Ipv4Addr::new(203, 0, 113, 1);
@@ -41,14 +40,9 @@ pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     let LaunchError::Host { source, .. } = &error else {
         panic!("{error:?}");
     };
-    assert!(
-        source.to_string().starts_with("changing the default route"),
-        "{source}"
-    );
+    assert!(source.to_string().starts_with("changing the default route"), "{source}");
     assert_eq!(world.log("astray"), "");
-    wait_for("mounts, cgroups and interfaces to be gone", || {
-        leftovers() == before
-    });
+    wait_for("mounts, cgroups and interfaces to be gone", || leftovers() == before);
 }
 
 /// A descriptor table never shrinks, so `FDSize` shows how many descriptors were copied.

@@ -26,9 +26,7 @@ pub(crate) struct Sparse {
 impl Sparse {
     fn push(&mut self, offset: u64, length: u64) -> Result<(), ArchiveError> {
         if self.parts.len() == PART_LIMIT {
-            return Err(ArchiveError::Limit(format!(
-                "{PART_LIMIT} parts of a sparse file"
-            )));
+            return Err(ArchiveError::Limit(format!("{PART_LIMIT} parts of a sparse file")));
         }
         self.parts.push((offset, length));
         Ok(())
@@ -62,9 +60,7 @@ pub(super) enum PaxSparse {
 
 fn record<'a>(records: &'a Records, name: &str) -> Option<&'a Vec<u8>> {
     let mut records = records.iter();
-    records
-        .find(|(key, _)| key == name.as_bytes())
-        .map(|(_, value)| value)
+    records.find(|(key, _)| key == name.as_bytes()).map(|(_, value)| value)
 }
 
 /// The real name of a sparse file, which replaces the placeholder that older readers see.
@@ -110,9 +106,7 @@ impl<R: Read> Archive<R> {
         let mut line = Vec::new();
         loop {
             let mut block = [0; BLOCK];
-            self.content()
-                .read_exact(&mut block)
-                .map_err(ArchiveError::Read)?;
+            self.content().read_exact(&mut block).map_err(ArchiveError::Read)?;
             for byte in block {
                 if byte != b'\n' {
                     line.push(byte);

@@ -69,11 +69,7 @@ impl Libraries {
 
     /// The `LD_LIBRARY_PATH` value, if any library is outside the default directories.
     pub(super) fn search_path(&self) -> Option<String> {
-        let is_standard = |path: &Path| {
-            DEFAULT_LIBRARY_DIRS
-                .iter()
-                .any(|standard| path.starts_with(standard))
-        };
+        let is_standard = |path: &Path| DEFAULT_LIBRARY_DIRS.iter().any(|standard| path.starts_with(standard));
         let mut directories: Vec<String> = self
             .files
             .keys()
@@ -182,9 +178,7 @@ mod tests {
             .files
             .extend([path("/usr/lib/x/libc.so.6"), path("/lib64/ld.so")]);
         assert_eq!(libraries.search_path(), None);
-        libraries
-            .files
-            .extend([path("/opt/a/libx.so"), path("/opt/a/liby.so")]);
+        libraries.files.extend([path("/opt/a/libx.so"), path("/opt/a/liby.so")]);
         assert_eq!(libraries.search_path().as_deref(), Some("/opt/a"));
     }
 

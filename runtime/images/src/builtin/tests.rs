@@ -22,19 +22,13 @@ fn built_lazily_once_per_executable() {
     fs::copy(std::env::current_exe().unwrap(), &executable).unwrap();
     let store = open(dir.path(), &executable);
     assert!(matches!(store.resolve("other"), Err(ImageError::NotFound(_))));
-    assert_eq!(
-        fs::read_dir(dir.path().join("images/configs")).unwrap().count(),
-        0
-    );
+    assert_eq!(fs::read_dir(dir.path().join("images/configs")).unwrap().count(), 0);
     let first = store.resolve("berth/hello").unwrap();
     assert_eq!(first.names, [NAME]);
     assert_eq!(first.config.cmd.as_ref().unwrap().0, ["/bin/berth", "__hello"]);
     assert!(first.config.exposed_ports.contains_key("80/tcp"));
     drop(store);
-    assert_eq!(
-        open(dir.path(), &executable).list().unwrap(),
-        slice::from_ref(&first)
-    );
+    assert_eq!(open(dir.path(), &executable).list().unwrap(), slice::from_ref(&first));
     let mut changed = fs::read(&executable).unwrap();
     changed.push(0);
     fs::write(&executable, changed).unwrap();
@@ -49,9 +43,7 @@ fn built_lazily_once_per_executable() {
         .collect();
     assert_eq!(outdated, [first.id]);
     // Once removed, the image is not rebuilt until the store is reopened.
-    store
-        .remove(NAME, RemoveImageOptions::default(), |_| None)
-        .unwrap();
+    store.remove(NAME, RemoveImageOptions::default(), |_| None).unwrap();
     assert!(matches!(store.resolve(NAME), Err(ImageError::NotFound(_))));
     drop(store);
     let again = open(dir.path(), &executable).resolve(NAME).unwrap();
@@ -84,19 +76,13 @@ fn invalid_executable_fails_resolve_but_not_list() {
 fn the_program_runs_with_nothing_but_the_image() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), &std::env::current_exe().unwrap());
-    let layers = store
-        .container_layers(NAME, &dir.path().join("container"))
-        .unwrap();
+    let layers = store.container_layers(NAME, &dir.path().join("container")).unwrap();
     let output = Command::new("chroot")
         .arg(&layers.lower[1])
         .args(["/bin/berth", "--list", "the_program_runs_with"])
         .output()
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).contains("the_program_runs_with_nothing_but_the_image"));
 }
 

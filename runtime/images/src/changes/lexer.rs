@@ -63,12 +63,8 @@ fn tokenize(
                 Some(next) => token.text.extend([escape, next]),
                 None => return Err("trailing backslash"),
             },
-            (escape, None) if escape == scope.escape => {
-                token.text.push(rest.next().ok_or("trailing backslash")?)
-            }
-            ('$', None | Some('"')) => token
-                .text
-                .push_str(&expand_variable(&mut rest, scope, single_token)?),
+            (escape, None) if escape == scope.escape => token.text.push(rest.next().ok_or("trailing backslash")?),
+            ('$', None | Some('"')) => token.text.push_str(&expand_variable(&mut rest, scope, single_token)?),
             ('=', None) if token.equals_offset.is_none() => {
                 token.equals_offset = Some(token.text.len());
                 token.text.push('=');
@@ -172,12 +168,7 @@ fn apply_modifier(
         Some('/') if !with_colon => {
             let all = plain[1..].starts_with('/');
             let (old, new) = split_at_slash(&plain[1 + usize::from(all)..]).ok_or("a / is missing in ${}")?;
-            Ok(replace_pattern(
-                &value_or_empty(),
-                &pattern(old)?,
-                &word(new)?,
-                all,
-            ))
+            Ok(replace_pattern(&value_or_empty(), &pattern(old)?, &word(new)?, all))
         }
         _ => Err("what follows the name in ${} is not understood"),
     }
@@ -247,11 +238,7 @@ pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'
 
 /// Strips the prefix (if `at_front`) or suffix that matches a glob pattern.
 fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
-    let mut ends: Vec<usize> = text
-        .char_indices()
-        .map(|(at, _)| at)
-        .chain([text.len()])
-        .collect();
+    let mut ends: Vec<usize> = text.char_indices().map(|(at, _)| at).chain([text.len()]).collect();
     // Order the cut points so that the requested match (shortest or longest) is found first.
     if at_front == longest {
         ends.reverse();
@@ -338,11 +325,7 @@ mod tests {
 
     #[test]
     fn expansion_modifiers_match_the_shell() {
-        let env = [
-            "V=1.2.3".to_owned(),
-            "EMPTY=".to_owned(),
-            "P=/a/b/c.tar.gz".to_owned(),
-        ];
+        let env = ["V=1.2.3".to_owned(), "EMPTY=".to_owned(), "P=/a/b/c.tar.gz".to_owned()];
         let scope = ExpansionScope {
             variables: &env,
             escape: '\\',

@@ -12,8 +12,7 @@ fn check(changes: &[&str], expected: &str) {
             let serde_json::Value::Object(actual) = serde_json::to_value(&config).unwrap() else {
                 panic!("not an object");
             };
-            let serde_json::Value::Object(defaults) = serde_json::to_value(ImageConfig::default()).unwrap()
-            else {
+            let serde_json::Value::Object(defaults) = serde_json::to_value(ImageConfig::default()).unwrap() else {
                 panic!("not an object");
             };
             let changed = actual
@@ -32,10 +31,7 @@ fn each_instruction_updates_its_config_field() {
     check(&["CMD [\"/bin/app\", \"-v\"]"], r#"{"Cmd":["/bin/app","-v"]}"#);
     check(&["cmd echo $HOME"], r#"{"Cmd":["/bin/sh","-c","echo $HOME"]}"#);
     check(&["ENTRYPOINT [\"/a\"]"], r#"{"Entrypoint":["/a"]}"#);
-    check(
-        &["ENV A=1 B=\"x y\"", "ENV A 2 3"],
-        r#"{"Env":["A=2 3","B=x y"]}"#,
-    );
+    check(&["ENV A=1 B=\"x y\"", "ENV A 2 3"], r#"{"Env":["A=2 3","B=x y"]}"#);
     check(
         &["ENV A=/a", "ENV B=$A/b", "WORKDIR $B"],
         r#"{"Env":["A=/a","B=/a/b"],"WorkingDir":"/a/b"}"#,
@@ -100,17 +96,11 @@ fn invalid_changes_give_specific_errors() {
     check(&["EXPOSE 80/icmp"], "EXPOSE: not a port: \"80/icmp\"");
     check(&["EXPOSE +80"], "EXPOSE: not a port: \"+80\"");
     check(&["USER"], "USER: arguments are missing: \"\"");
-    check(
-        &["WORKDIR --chown=a /x"],
-        "WORKDIR: unknown flag: \"--chown=a /x\"",
-    );
+    check(&["WORKDIR --chown=a /x"], "WORKDIR: unknown flag: \"--chown=a /x\"");
     check(&["VOLUME []"], "VOLUME: arguments are missing: \"[]\"");
     check(&["STOPSIGNAL SIGNONE"], "STOPSIGNAL: not a signal: \"SIGNONE\"");
     check(&["STOPSIGNAL 65"], "STOPSIGNAL: not a signal: \"65\"");
-    check(
-        &["ONBUILD FROM x"],
-        "ONBUILD: not allowed as a trigger: \"FROM x\"",
-    );
+    check(&["ONBUILD FROM x"], "ONBUILD: not allowed as a trigger: \"FROM x\"");
     check(
         &["HEALTHCHECK --interval=x CMD a"],
         "HEALTHCHECK: not an option: \"interval=x\"",

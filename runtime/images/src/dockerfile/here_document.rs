@@ -35,29 +35,19 @@ struct HeredocMarker {
 }
 
 /// Consumes the bodies of the heredocs that `line` opens.
-pub(super) fn read_heredocs(
-    line: &str,
-    lines: &mut Lines<'_>,
-    escape: char,
-) -> Result<Vec<HereDocument>, String> {
+pub(super) fn read_heredocs(line: &str, lines: &mut Lines<'_>, escape: char) -> Result<Vec<HereDocument>, String> {
     let markers = find_markers(line, escape);
     if markers.len() > MAX_HEREDOCS {
         return Err(format!("more than {MAX_HEREDOCS} here-documents"));
     }
-    markers
-        .into_iter()
-        .map(|mark| read_heredoc(mark, lines))
-        .collect()
+    markers.into_iter().map(|mark| read_heredoc(mark, lines)).collect()
 }
 
 fn read_heredoc(marker: HeredocMarker, lines: &mut Lines<'_>) -> Result<HereDocument, String> {
     let mut content = String::new();
     loop {
         let Some(line) = lines.next_raw_line() else {
-            return Err(format!(
-                "unterminated heredoc: there is no line {:?}",
-                marker.name
-            ));
+            return Err(format!("unterminated heredoc: there is no line {:?}", marker.name));
         };
         let line = if marker.strips_tabs {
             line.trim_start_matches('\t')

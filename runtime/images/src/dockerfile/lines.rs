@@ -16,11 +16,7 @@ pub(super) fn parse_directives(text: &str) -> Result<Directives, DockerfileError
     };
     let mut seen = Vec::new();
     for (index, line) in text.lines().enumerate() {
-        let Some((name, value)) = line
-            .trim()
-            .strip_prefix('#')
-            .and_then(|text| text.split_once('='))
-        else {
+        let Some((name, value)) = line.trim().strip_prefix('#').and_then(|text| text.split_once('=')) else {
             break;
         };
         let failed = |reason: String| DockerfileError {
@@ -38,9 +34,7 @@ pub(super) fn parse_directives(text: &str) -> Result<Directives, DockerfileError
                     "\\" => '\\',
                     "`" => '`',
                     _ => {
-                        return Err(failed(format!(
-                            "invalid escape token {value:?}: it is either ` or \\"
-                        )));
+                        return Err(failed(format!("invalid escape token {value:?}: it is either ` or \\")));
                     }
                 }
             }

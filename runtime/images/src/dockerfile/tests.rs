@@ -8,18 +8,11 @@ fn parse_and_format(text: &str) -> Vec<String> {
     let instructions = parsed.instructions.iter().map(|instruction| {
         let documents = instruction.heredocs.iter().map(|document| {
             let HereDocument {
-                name,
-                content,
-                expand,
-                ..
+                name, content, expand, ..
             } = document;
             format!(" {{{name} {expand} {content:?}}}")
         });
-        format!(
-            "{} {instruction}{}",
-            instruction.line,
-            documents.collect::<String>()
-        )
+        format!("{} {instruction}{}", instruction.line, documents.collect::<String>())
     });
     instructions.collect()
 }
@@ -37,10 +30,7 @@ fn parses_instructions_with_line_numbers() {
         ]
     );
     let text = "# escape=`\nFROM a\nRUN a`\n b\nCOPY a\\b /c\\";
-    assert_eq!(
-        parse_and_format(text),
-        ["2 FROM a", "3 RUN a b", "5 COPY a\\b /c\\"]
-    );
+    assert_eq!(parse_and_format(text), ["2 FROM a", "3 RUN a b", "5 COPY a\\b /c\\"]);
     assert_eq!(
         parse_and_format("FROM a\nRUN x \\\\\nRUN y"),
         ["1 FROM a", "2 RUN x \\\\", "3 RUN y"]
@@ -69,11 +59,7 @@ fn only_leading_flags_are_parsed() {
 fn json_arrays_ignore_trailing_text() {
     let text = "FROM a\nCMD [\"x\", \"y\"] # why\nRUN [ -f /x ] && y\nCMD []";
     let parsed = Dockerfile::parse(text).expect("a Dockerfile");
-    let lists: Vec<Option<Vec<String>>> = parsed
-        .instructions
-        .iter()
-        .map(Instruction::json_arguments)
-        .collect();
+    let lists: Vec<Option<Vec<String>>> = parsed.instructions.iter().map(Instruction::json_arguments).collect();
     let list = vec!["x".to_owned(), "y".to_owned()];
     assert_eq!(lists, [None, Some(list), None, Some(Vec::new())]);
 }

@@ -27,9 +27,8 @@ type MetadataByLayer = BTreeMap<String, Map<String, Value>>;
 
 /// Lists all images that are tagged or have no children. Empty if the archive is not in the legacy format.
 pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageError> {
-    let parse_error = |name: &str, error: serde_json::Error| {
-        ImageError::InvalidImage(format!("{name} cannot be read ({error})"))
-    };
+    let parse_error =
+        |name: &str, error: serde_json::Error| ImageError::InvalidImage(format!("{name} cannot be read ({error})"));
     let mut metadata = MetadataByLayer::new();
     for name in members.files.keys() {
         if let Some(id) = name.strip_suffix(METADATA_SUFFIX).filter(|id| !id.contains('/')) {
@@ -44,9 +43,8 @@ pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImag
     let names = members
         .read_document(REPOSITORIES_FILE)?
         .filter(|_| !metadata.is_empty());
-    let names: BTreeMap<String, BTreeMap<String, String>> =
-        serde_json::from_slice(names.as_deref().unwrap_or(b"{}"))
-            .map_err(|error| parse_error(REPOSITORIES_FILE, error))?;
+    let names: BTreeMap<String, BTreeMap<String, String>> = serde_json::from_slice(names.as_deref().unwrap_or(b"{}"))
+        .map_err(|error| parse_error(REPOSITORIES_FILE, error))?;
     for (name, tags) in names {
         for (tag, id) in tags {
             let name = Reference::parse_tag_target(&format!("{name}:{tag}"))?;
@@ -76,9 +74,8 @@ fn assemble_image(
     let mut next = Some(id);
     while let Some(id) = next {
         let document = metadata.get(id);
-        let document = document.ok_or_else(|| {
-            ImageError::InvalidImage(format!("{id}{METADATA_SUFFIX} is missing in the archive"))
-        })?;
+        let document = document
+            .ok_or_else(|| ImageError::InvalidImage(format!("{id}{METADATA_SUFFIX} is missing in the archive")))?;
         // Enforce the layer limit, which also stops parent cycles.
         if layers.len() > MAX_LAYERS {
             return Err(ImageError::InvalidImage(format!(
@@ -101,10 +98,7 @@ fn assemble_image(
     diff_ids.reverse();
     let mut config = metadata.get(id).cloned().unwrap_or_default();
     config.retain(|name, _| !LAYER_ONLY_FIELDS.contains(&name.as_str()));
-    config.insert(
-        "rootfs".to_owned(),
-        json!({ "type": "layers", "diff_ids": diff_ids }),
-    );
+    config.insert("rootfs".to_owned(), json!({ "type": "layers", "diff_ids": diff_ids }));
     config.insert("history".to_owned(), Value::Array(history));
     Ok(ArchivedImage {
         config: serde_json::to_vec(&config).map_err(|error| ImageError::InvalidImage(error.to_string()))?,

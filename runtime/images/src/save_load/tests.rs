@@ -14,11 +14,7 @@ use crate::unpack::tests::RawTarBuilder;
 fn save(store: &ImageStore, references: &[&str]) -> Vec<u8> {
     let references: Vec<String> = references.iter().map(|name| (*name).to_owned()).collect();
     let mut archive = Vec::new();
-    store
-        .prepare_save(&references)
-        .unwrap()
-        .write(&mut archive)
-        .unwrap();
+    store.prepare_save(&references).unwrap().write(&mut archive).unwrap();
     archive
 }
 
@@ -58,8 +54,7 @@ fn docker_save_archive(layers: &[Vec<u8>], name: &str) -> Vec<u8> {
     add("config.json", &config);
     add(
         "manifest.json",
-        &serde_json::to_vec(&json!([{"Config": "config.json", "RepoTags": [name], "Layers": paths}]))
-            .unwrap(),
+        &serde_json::to_vec(&json!([{"Config": "config.json", "RepoTags": [name], "Layers": paths}])).unwrap(),
     );
     archive.into_inner().unwrap()
 }
@@ -282,9 +277,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(&layers[0]).unwrap();
     let packed = packed.finish().unwrap();
-    let partial = store
-        .partial_download_path(&crate::digest::sha256(&packed))
-        .unwrap();
+    let partial = store.partial_download_path(&crate::digest::sha256(&packed)).unwrap();
     fs::write(&partial, &packed).unwrap();
     let layer = &expected.layers()[0];
     let file = File::open(&partial).unwrap();
@@ -314,19 +307,14 @@ fn last_duplicate_entry_wins() {
         header.set_size(bytes.len() as u64);
         twice.append_data(&mut header, name, bytes.as_slice()).unwrap();
     }
-    let loaded = store
-        .load(twice.into_inner().unwrap().as_slice(), |_| ())
-        .unwrap();
+    let loaded = store.load(twice.into_inner().unwrap().as_slice(), |_| ()).unwrap();
     assert_eq!(loaded[0].image.names, ["app:latest"]);
 }
 
 #[test]
 fn entry_names_cannot_escape_the_archive() {
     assert_eq!(normalize_entry_name(b"./a//b/../c", ""), "a/c");
-    assert_eq!(
-        normalize_entry_name(b"../other/layer.tar", "one"),
-        "other/layer.tar"
-    );
+    assert_eq!(normalize_entry_name(b"../other/layer.tar", "one"), "other/layer.tar");
     assert_eq!(normalize_entry_name(b"../../../etc/passwd", "one"), "etc/passwd");
     assert!(Path::new("/etc/passwd").exists());
 }
@@ -398,16 +386,8 @@ fn loads_legacy_docker_archives() {
     let circle = [("aa", "bb", layer("low")), ("bb", "aa", layer("high"))];
     for (layers, names, reason) in [
         (&layers[1..], None, "aa/json is missing"),
-        (
-            &layers[..],
-            Some(json!({"app": {"1": "dd"}})),
-            "dd/json is missing",
-        ),
-        (
-            &circle[..],
-            Some(json!({"app": {"1": "aa"}})),
-            "more than 127 layers",
-        ),
+        (&layers[..], Some(json!({"app": {"1": "dd"}})), "dd/json is missing"),
+        (&circle[..], Some(json!({"app": {"1": "aa"}})), "more than 127 layers"),
     ] {
         let refused = store.load(legacy_archive(layers, names.as_ref()).as_slice(), |_| ());
         let refused = refused.unwrap_err().to_string();

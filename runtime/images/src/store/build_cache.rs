@@ -193,10 +193,7 @@ impl ImageStore {
         let keys: Vec<String> = self.state().steps.keys().cloned().collect();
         let steps = keys.into_iter().map(|key| {
             let used = fs::metadata(self.step_path(&key)).and_then(|found| found.modified());
-            (
-                used.unwrap_or(SystemTime::UNIX_EPOCH),
-                EvictionCandidate::Step(key),
-            )
+            (used.unwrap_or(SystemTime::UNIX_EPOCH), EvictionCandidate::Step(key))
         });
         let directories = directories.into_iter().map(|directory| {
             (
@@ -212,9 +209,7 @@ impl ImageStore {
             }
             match candidate {
                 EvictionCandidate::Step(key) => self.remove_cached_step(&key)?,
-                EvictionCandidate::Directory(path, size) => {
-                    mount_bytes -= self.remove_cache_mount(&path, size)?
-                }
+                EvictionCandidate::Directory(path, size) => mount_bytes -= self.remove_cache_mount(&path, size)?,
             }
         }
         self.trash_unused_layers()
@@ -282,10 +277,7 @@ mod tests {
         };
         let step = |name: &str| (format!("RUN {name}"), 1, false);
         let directory = |in_use| ("RUN --mount=type=cache".to_owned(), 1, in_use);
-        assert_eq!(
-            shown(),
-            [directory(true), step("old"), directory(false), step("new")]
-        );
+        assert_eq!(shown(), [directory(true), step("old"), directory(false), step("new")]);
         let entry_bytes = ENTRY_BYTES as u64;
         store.trim_build_cache_to(4 * entry_bytes).unwrap();
         assert_eq!(shown().len(), 4, "all entries fit");

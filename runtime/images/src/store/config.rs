@@ -13,21 +13,13 @@ use super::Image;
 pub(crate) struct ConfigDocument {
     #[serde(default, deserialize_with = "nullable")]
     architecture: String,
-    #[serde(
-        default,
-        deserialize_with = "nullable",
-        skip_serializing_if = "String::is_empty"
-    )]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     variant: String,
     #[serde(default, deserialize_with = "nullable")]
     os: String,
     #[serde(default, deserialize_with = "nullable")]
     created: String,
-    #[serde(
-        default,
-        deserialize_with = "nullable",
-        skip_serializing_if = "String::is_empty"
-    )]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     author: String,
     #[serde(default, deserialize_with = "nullable")]
     comment: String,
@@ -98,12 +90,7 @@ impl ConfigDocument {
     }
 
     /// Extends `parent` by one layer. `metadata` is `(comment, author, created_by)`.
-    pub(crate) fn child_of(
-        parent: &Self,
-        config: ImageConfig,
-        metadata: (&str, &str, &str),
-        layer: &str,
-    ) -> Self {
+    pub(crate) fn child_of(parent: &Self, config: ImageConfig, metadata: (&str, &str, &str), layer: &str) -> Self {
         let mut document = Self::new(config, metadata.0, layer);
         document.author = metadata.1.to_owned();
         for step in &mut document.history {
@@ -191,11 +178,7 @@ impl ConfigDocument {
             created: step.created.clone(),
             created_by: step.created_by.clone(),
             comment: step.comment.clone(),
-            layer: if step.empty_layer {
-                None
-            } else {
-                layers.next().cloned()
-            },
+            layer: if step.empty_layer { None } else { layers.next().cloned() },
         });
         steps.collect()
     }

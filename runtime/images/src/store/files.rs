@@ -114,10 +114,7 @@ pub(super) fn read_size(layer: &Path) -> Option<u64> {
 pub(super) fn encode_names(names: &BTreeMap<Reference, String>) -> Vec<u8> {
     let names = NamesFile {
         version: NAMES_VERSION,
-        names: names
-            .iter()
-            .map(|(name, id)| (name.to_string(), id.clone()))
-            .collect(),
+        names: names.iter().map(|(name, id)| (name.to_string(), id.clone())).collect(),
     };
     serde_json::to_vec(&names).expect("a map of strings can be written")
 }
@@ -129,9 +126,7 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         Err(error) => return Err(ImageError::io(format!("reading {path:?}"))(error)),
     };
-    let damaged = || ImageError::CorruptNamesFile {
-        path: path.to_owned(),
-    };
+    let damaged = || ImageError::CorruptNamesFile { path: path.to_owned() };
     let found: NamesFile = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
     if !(1..=NAMES_VERSION).contains(&found.version) {
         return Err(ImageError::Format {

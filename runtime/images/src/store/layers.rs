@@ -11,8 +11,7 @@ use std::time::{Duration, SystemTime};
 use berth_wire::oci::{Descriptor, is_digest};
 
 use super::{
-    ConfigDocument, Image, ImageStore, PRIVATE_DIR_MODE, ROOT_MODE, State, create_directory, files, hex,
-    write_atomic,
+    ConfigDocument, Image, ImageStore, PRIVATE_DIR_MODE, ROOT_MODE, State, create_directory, files, hex, write_atomic,
 };
 use crate::error::ImageError;
 use crate::throttle::ThrottledReader;
@@ -166,11 +165,7 @@ impl ImageStore {
             if self.is_retained(&layer) {
                 continue;
             }
-            let archive = self
-                .state()
-                .layers
-                .get(&layer)
-                .and_then(|layer| layer.archive.clone());
+            let archive = self.state().layers.get(&layer).and_then(|layer| layer.archive.clone());
             if let Some(archive) = archive {
                 let partial = self.root.join("partial").join(hex(&archive.digest));
                 fs::rename(self.layer_dir(&layer).join(ARCHIVE_FILE), partial)?;
@@ -287,21 +282,12 @@ impl ImageStore {
     }
 
     /// Stores a layer's archive unless it already has one. The caller must hold the write lock.
-    pub(super) fn store_archive_locked(
-        &self,
-        layer: &str,
-        path: &Path,
-        archive: Descriptor,
-    ) -> io::Result<()> {
+    pub(super) fn store_archive_locked(&self, layer: &str, path: &Path, archive: Descriptor) -> io::Result<()> {
         if self.archive_of(layer).is_some() {
             return fs::remove_file(path);
         }
         let directory = self.layer_dir(layer);
-        let needs_sync = self
-            .state()
-            .layers
-            .get(layer)
-            .is_some_and(|layer| layer.needs_sync);
+        let needs_sync = self.state().layers.get(layer).is_some_and(|layer| layer.needs_sync);
         fs::rename(path, directory.join(ARCHIVE_FILE))?;
         let descriptor = serde_json::to_vec(&archive)?;
         if needs_sync {
@@ -331,20 +317,12 @@ impl ImageStore {
     /// Makes the implicit directories of new layers inherit their metadata from lower layers.
     pub(super) fn fix_implicit_dirs(&self, layers: &[String]) -> io::Result<()> {
         for (index, layer) in layers.iter().enumerate() {
-            let recorded = self
-                .state()
-                .layers
-                .get(layer)
-                .map(|layer| layer.implicit_dirs.clone());
+            let recorded = self.state().layers.get(layer).map(|layer| layer.implicit_dirs.clone());
             let implicit_dirs = recorded.unwrap_or_default();
             if implicit_dirs.is_empty() {
                 continue;
             }
-            let lower: Vec<PathBuf> = layers[..index]
-                .iter()
-                .rev()
-                .map(|layer| self.diff_dir(layer))
-                .collect();
+            let lower: Vec<PathBuf> = layers[..index].iter().rev().map(|layer| self.diff_dir(layer)).collect();
             implicit_dirs::inherit_metadata(&self.diff_dir(layer), &lower, &implicit_dirs)?;
             if let Some(layer) = self.state().layers.get_mut(layer) {
                 layer.implicit_dirs.clear();

@@ -40,8 +40,7 @@ impl ImageStore {
         let read = marker
             .map_or_else(|| fs::metadata(self.config_path(&id)), Ok)
             .and_then(|file| file.modified());
-        read.map(Some)
-            .map_err(ImageError::io("reading an image's tag time"))
+        read.map(Some).map_err(ImageError::io("reading an image's tag time"))
     }
 
     /// Path of the empty marker file whose mtime records when a tag was set.
@@ -82,10 +81,7 @@ impl ImageStore {
         let wanted = Reference::parse(repository)?;
         let state = self.state();
         let names = state.names.keys().filter(|name| name.tag().is_some());
-        let found: Vec<Reference> = names
-            .filter(|name| name.name() == wanted.name())
-            .cloned()
-            .collect();
+        let found: Vec<Reference> = names.filter(|name| name.name() == wanted.name()).cloned().collect();
         if found.is_empty() {
             return Err(ImageError::NotFound(wanted.familiar_name()));
         }
@@ -100,10 +96,7 @@ impl ImageStore {
     }
 
     /// Updates the references on disk, then in memory. The caller must hold the write lock.
-    pub(super) fn update_names(
-        &self,
-        change: impl FnOnce(&mut BTreeMap<Reference, String>),
-    ) -> Result<(), ImageError> {
+    pub(super) fn update_names(&self, change: impl FnOnce(&mut BTreeMap<Reference, String>)) -> Result<(), ImageError> {
         let mut names = self.state().names.clone();
         change(&mut names);
         let bytes = files::encode_names(&names);

@@ -11,8 +11,7 @@ use rustix::fs::{AtFlags, FileType, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::{
-    ConfigDocument, ContainerLayers, Image, ImageStore, LayerPin, NewImage, PRIVATE_DIR_MODE,
-    create_directory,
+    ConfigDocument, ContainerLayers, Image, ImageStore, LayerPin, NewImage, PRIVATE_DIR_MODE, create_directory,
 };
 use crate::diff::open_dir_beneath;
 use crate::digest;
@@ -69,8 +68,7 @@ impl PendingImage {
     pub fn add(&mut self, config: ImageConfig, created_by: &str, layer: Option<BuiltLayer>) {
         let diff_id = layer.as_ref().map(|layer| layer.diff_id.as_str());
         self.document.add_step(config, created_by, diff_id);
-        self.pins
-            .extend(layer.map(|layer| std::sync::Arc::new(layer.pin)));
+        self.pins.extend(layer.map(|layer| std::sync::Arc::new(layer.pin)));
     }
 
     /// Removes and returns the `ONBUILD` triggers.
@@ -181,11 +179,7 @@ impl ImageStore {
     ///
     /// # Errors
     /// On an I/O error.
-    pub fn commit_upper_dir(
-        &self,
-        upper: &Path,
-        ids: Option<IdMapping>,
-    ) -> Result<Option<BuiltLayer>, ImageError> {
+    pub fn commit_upper_dir(&self, upper: &Path, ids: Option<IdMapping>) -> Result<Option<BuiltLayer>, ImageError> {
         let failed = || ImageError::io(format!("committing the changes in {upper:?}"));
         if fs::read_dir(upper).map_err(failed())?.next().is_none() {
             return Ok(None);
@@ -206,12 +200,7 @@ impl ImageStore {
     }
 
     /// Copies the upper directory into a layer, mapping host owners to container IDs.
-    fn copy_changes(
-        &self,
-        upper: &Path,
-        temp_dir: &Path,
-        ids: IdMapping,
-    ) -> Result<UnpackedLayer, ImageError> {
+    fn copy_changes(&self, upper: &Path, temp_dir: &Path, ids: IdMapping) -> Result<UnpackedLayer, ImageError> {
         let failed = || ImageError::io(format!("reading {upper:?}"));
         let directory = fs::File::open(upper).map_err(failed())?;
         pipe_directory(

@@ -22,8 +22,7 @@ impl ImageStore {
     /// Loads the cached steps and deletes unreadable ones.
     pub(super) fn load_steps(&self) -> Result<StepIndex, ImageError> {
         let directory = self.root.join("steps");
-        create_directory(&directory, PRIVATE_DIR_MODE)
-            .map_err(ImageError::io(format!("creating {directory:?}")))?;
+        create_directory(&directory, PRIVATE_DIR_MODE).map_err(ImageError::io(format!("creating {directory:?}")))?;
         let mut steps = StepIndex::new();
         for (key, path) in files::list_digests(&directory)? {
             let document = fs::read(&path).ok();

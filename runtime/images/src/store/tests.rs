@@ -91,40 +91,24 @@ fn not_found_error_names_the_reference() {
         ("app:2", "No such image: app:2"),
         ("me/nope", "No such image: me/nope:latest"),
         ("docker.io/library/nope", "No such image: nope:latest"),
-        (
-            "sha256:0000000000000000",
-            "No such image: sha256:0000000000000000",
-        ),
+        ("sha256:0000000000000000", "No such image: sha256:0000000000000000"),
     ] {
         let error = store.resolve(reference).unwrap_err();
         assert_eq!(error.to_string(), message);
         assert_eq!(error.kind(), ImageErrorKind::NotFound);
     }
-    assert_eq!(
-        store.resolve("NOPE").unwrap_err().kind(),
-        ImageErrorKind::BadRequest
-    );
+    assert_eq!(store.resolve("NOPE").unwrap_err().kind(), ImageErrorKind::BadRequest);
 }
 
 #[test]
 fn failed_import_leaves_no_files_behind() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
-    let hostile = RawTarBuilder::default()
-        .file("fine", "x")
-        .file("../out", "x")
-        .finish();
-    let error = store
-        .import(hostile.as_slice(), Some("app"), &[], "")
-        .unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "archive: entry \"../out\" leads out of the layer"
-    );
+    let hostile = RawTarBuilder::default().file("fine", "x").file("../out", "x").finish();
+    let error = store.import(hostile.as_slice(), Some("app"), &[], "").unwrap_err();
+    assert_eq!(error.to_string(), "archive: entry \"../out\" leads out of the layer");
     assert_eq!(error.kind(), ImageErrorKind::BadRequest);
-    let error = store
-        .import(&b""[..], None, &["bogus 1".to_owned()], "")
-        .unwrap_err();
+    let error = store.import(&b""[..], None, &["bogus 1".to_owned()], "").unwrap_err();
     assert_eq!(error.to_string(), "bogus is not a valid change command");
     let error = store.import(&b""[..], Some("A"), &[], "").unwrap_err();
     assert_eq!(error.kind(), ImageErrorKind::BadRequest);
@@ -152,14 +136,9 @@ fn tags_can_be_moved_and_removed() {
     let unused = |_: &str| None;
     let error = store.remove(&first.id, NO_FORCE, unused).unwrap_err();
     assert!(matches!(error, ImageError::MultipleReferences { .. }), "{error}");
+    assert_eq!(store.remove("old:1", NO_FORCE, unused).unwrap(), [untagged("old:1")]);
     assert_eq!(
-        store.remove("old:1", NO_FORCE, unused).unwrap(),
-        [untagged("old:1")]
-    );
-    assert_eq!(
-        store
-            .remove("registry.example.org/old", NO_FORCE, unused)
-            .unwrap(),
+        store.remove("registry.example.org/old", NO_FORCE, unused).unwrap(),
         [
             untagged("registry.example.org/old:latest"),
             RemovedImageItem::Deleted(first.id.clone())
@@ -213,10 +192,7 @@ fn image_in_use_is_not_deleted() {
     for error in [by_name, by_id] {
         assert_eq!(error.kind(), ImageErrorKind::Conflict);
     }
-    assert_eq!(
-        store.remove("app", FORCE, used).unwrap(),
-        [untagged("app:latest")]
-    );
+    assert_eq!(store.remove("app", FORCE, used).unwrap(), [untagged("app:latest")]);
     assert!(matches!(
         store.remove(short, FORCE, used).unwrap_err(),
         ImageError::InUse { .. }
@@ -351,10 +327,7 @@ fn corrupt_config_affects_only_its_image() {
     let temp_dir = tempfile::tempdir().unwrap();
     let root = temp_dir.path();
     let store = ImageStore::open(root).unwrap();
-    let (damaged, intact) = (
-        import(&store, "a", Some("app")),
-        import(&store, "b", Some("other")),
-    );
+    let (damaged, intact) = (import(&store, "a", Some("app")), import(&store, "b", Some("other")));
     drop(store);
     let config = root.join("configs").join(&damaged.id["sha256:".len()..]);
     let bytes = fs::read(&config).unwrap();
@@ -434,10 +407,7 @@ fn removal_prunes_untagged_parents() {
     let last = build(&intermediate.id, "two", Some("app"));
     let unused = |_: &str| None;
     assert_eq!(
-        store
-            .remove(&intermediate.id, FORCE, unused)
-            .unwrap_err()
-            .to_string(),
+        store.remove(&intermediate.id, FORCE, unused).unwrap_err().to_string(),
         format!(
             "conflict: unable to delete {} (cannot be forced) - image has dependent child images",
             &intermediate.id["sha256:".len()..][..12]
@@ -453,11 +423,7 @@ fn removal_prunes_untagged_parents() {
     let deleted = |id: &str| RemovedImageItem::Deleted(id.to_owned());
     assert_eq!(
         removed,
-        [
-            untagged("app:latest"),
-            deleted(&last.id),
-            deleted(&intermediate.id)
-        ]
+        [untagged("app:latest"), deleted(&last.id), deleted(&intermediate.id)]
     );
     assert_eq!(store.list().unwrap().len(), 1);
     let above = build(&base.id, "three", None);
@@ -466,10 +432,7 @@ fn removal_prunes_untagged_parents() {
         ..NO_FORCE
     };
     store.remove("base", NO_FORCE, unused).unwrap();
-    assert_eq!(
-        store.remove(&above.id, keep, unused).unwrap(),
-        [deleted(&above.id)]
-    );
+    assert_eq!(store.remove(&above.id, keep, unused).unwrap(), [deleted(&above.id)]);
     assert_eq!(store.list().unwrap()[0].id, base.id);
 }
 
@@ -503,14 +466,9 @@ fn import_rejects_docker_save_archive() {
     let mut header = tar::Header::new_gnu();
     header.set_size(u64::try_from(list.len()).unwrap());
     header.set_mode(0o644);
-    archive
-        .append_data(&mut header, "manifest.json", &list[..])
-        .unwrap();
+    archive.append_data(&mut header, "manifest.json", &list[..]).unwrap();
     let archive = archive.into_inner().unwrap();
-    let error = store
-        .import(archive.as_slice(), None, &[], "")
-        .unwrap_err()
-        .to_string();
+    let error = store.import(archive.as_slice(), None, &[], "").unwrap_err().to_string();
     assert!(error.contains("docker export CONTAINER"), "{error}");
     assert!(store.list().unwrap().is_empty());
 }
@@ -544,10 +502,7 @@ fn format_1_store_opens_with_all_data() {
             .lower;
         assert_eq!(fs::read_to_string(lower[1].join("etc/app/new")).unwrap(), "two\n");
         assert!(crate::merged::find(&lower, Path::new("etc/gone")).is_none());
-        assert_eq!(
-            fs::read_to_string(root.join("format")).unwrap(),
-            "berth images 2\n"
-        );
+        assert_eq!(fs::read_to_string(root.join("format")).unwrap(), "berth images 2\n");
     }
     // The images can be saved too. A layer whose original archive was not kept gets a new, deterministic diff ID.
     let store = ImageStore::open(&root).unwrap();
@@ -568,10 +523,7 @@ fn format_1_store_opens_with_all_data() {
         .container_layers("old:2", &target_dir.path().join("container"))
         .unwrap()
         .lower;
-    assert_eq!(
-        fs::read_to_string(lower[2].join("etc/app/file")).unwrap(),
-        "one\n"
-    );
+    assert_eq!(fs::read_to_string(lower[2].join("etc/app/file")).unwrap(), "one\n");
     assert!(crate::merged::find(&lower, Path::new("etc/gone")).is_none());
 }
 

@@ -6,9 +6,8 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat,
-    fchmod, fchown, fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, openat2, statat,
-    symlinkat, unlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags, chownat, fchmod, fchown,
+    fsetxattr, futimens, linkat, makedev, mkdirat, mknodat, openat, openat2, statat, symlinkat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 
@@ -50,8 +49,7 @@ pub(super) struct EntryMetadata {
 impl EntryMetadata {
     pub(super) fn from_entry(entry: &Entry) -> Self {
         let is_allowed = |name: &[u8]| {
-            name == CAPABILITY_XATTR
-                || (name.starts_with(USER_XATTR_PREFIX) && !name.starts_with(OVERLAY_XATTR_PREFIX))
+            name == CAPABILITY_XATTR || (name.starts_with(USER_XATTR_PREFIX) && !name.starts_with(OVERLAY_XATTR_PREFIX))
         };
         Self {
             mode: entry.mode,
@@ -85,8 +83,7 @@ impl EntryMetadata {
     pub(super) fn map_to_host(mut self, ids: Option<IdMapping>) -> Result<Self, &'static str> {
         let Some(ids) = ids else { return Ok(self) };
         let owner = ids.to_host(self.uid, self.gid);
-        (self.uid, self.gid) =
-            owner.ok_or("belongs to a user or group that is not mapped in the container")?;
+        (self.uid, self.gid) = owner.ok_or("belongs to a user or group that is not mapped in the container")?;
         for (name, value) in &mut self.attributes {
             ids.xattr_to_host(name, value);
         }
@@ -220,12 +217,7 @@ impl EntryWriter {
 
     /// Marks the current directory opaque, hiding its contents in lower layers.
     pub(super) fn make_opaque(&self) -> Result<(), EntryError> {
-        Ok(fsetxattr(
-            self.current_dir(),
-            OPAQUE_XATTR,
-            b"y",
-            XattrFlags::empty(),
-        )?)
+        Ok(fsetxattr(self.current_dir(), OPAQUE_XATTR, b"y", XattrFlags::empty())?)
     }
 
     /// Creates an overlayfs whiteout that hides `name` in lower layers.
@@ -287,9 +279,7 @@ impl EntryWriter {
             None => self.copy(content, &file)?,
             Some(sparse) => {
                 for (offset, length) in &sparse.parts {
-                    (&file)
-                        .seek(SeekFrom::Start(*offset))
-                        .map_err(EntryError::Write)?;
+                    (&file).seek(SeekFrom::Start(*offset)).map_err(EntryError::Write)?;
                     self.copy(&mut content.take(*length), &file)?;
                 }
                 file.set_len(sparse.length).map_err(EntryError::Write)?;
@@ -396,11 +386,7 @@ impl EntryWriter {
     }
 
     /// Applies a directory's metadata after its contents have been written.
-    pub(super) fn finish_directory(
-        &mut self,
-        path: &[Vec<u8>],
-        meta: &EntryMetadata,
-    ) -> Result<(), EntryError> {
+    pub(super) fn finish_directory(&mut self, path: &[Vec<u8>], meta: &EntryMetadata) -> Result<(), EntryError> {
         match open_directory(self.root.as_fd(), path, self.resolve) {
             Ok(directory) => meta.apply(directory.as_ref().unwrap_or(&self.root).as_fd()),
             // A later archive entry replaced the directory.
@@ -411,10 +397,7 @@ impl EntryWriter {
 
     /// Sets an implicit directory's timestamps to the Unix epoch.
     pub(super) fn zero_timestamps(&self, path: &[Vec<u8>]) -> rustix::io::Result<()> {
-        let time = Timespec {
-            tv_sec: 0,
-            tv_nsec: 0,
-        };
+        let time = Timespec { tv_sec: 0, tv_nsec: 0 };
         let times = Timestamps {
             last_access: time,
             last_modification: time,
@@ -451,9 +434,7 @@ fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
 
 fn not_a_directory(errno: Errno) -> EntryError {
     match errno {
-        Errno::LOOP | Errno::NOTDIR => {
-            EntryError::Rejected("has a parent that is not a directory in the layer")
-        }
+        Errno::LOOP | Errno::NOTDIR => EntryError::Rejected("has a parent that is not a directory in the layer"),
         errno => errno.into(),
     }
 }

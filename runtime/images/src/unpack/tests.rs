@@ -121,21 +121,12 @@ impl LayerSandbox {
         self.unpack_with_limits(archive, ArchiveLimits::default())
     }
 
-    fn unpack_with_limits(
-        &self,
-        archive: &[u8],
-        limits: ArchiveLimits,
-    ) -> Result<super::UnpackedLayer, String> {
+    fn unpack_with_limits(&self, archive: &[u8], limits: ArchiveLimits) -> Result<super::UnpackedLayer, String> {
         let root = File::open(self.layer()).unwrap();
         let result = unpack(archive, root.into(), limits).map_err(|error| error.to_string());
         let outside: Vec<_> = fs::read_dir(self.directory.path()).unwrap().collect();
         assert_eq!(outside.len(), 2, "a file was created outside the layer");
-        assert_eq!(
-            fs::read_dir(self.directory.path().join("outside"))
-                .unwrap()
-                .count(),
-            1
-        );
+        assert_eq!(fs::read_dir(self.directory.path().join("outside")).unwrap().count(), 1);
         let secret = self.directory.path().join("outside/secret");
         assert_eq!(fs::read_to_string(&secret).unwrap(), "secret");
         assert_eq!(secret.metadata().unwrap().nlink(), 1);
@@ -174,13 +165,7 @@ fn unpacks_valid_archive() {
     };
     let long = format!("usr/{}/{}", "d".repeat(120), "f".repeat(120));
     put(&mut header, tar::EntryType::Directory, "usr/", 0o750, "");
-    put(
-        &mut header,
-        tar::EntryType::Regular,
-        "usr/bin/su",
-        0o4755,
-        "program",
-    );
+    put(&mut header, tar::EntryType::Regular, "usr/bin/su", 0o4755, "program");
     put(&mut header, tar::EntryType::Regular, &long, 0o600, "long");
     let archive = builder.into_inner().unwrap();
     let plain = LayerSandbox::new();
@@ -197,10 +182,7 @@ fn unpacks_valid_archive() {
         (usr.mode() & 0o7777, usr.uid(), usr.mtime()),
         (0o750, 1000, 1_000_000_000)
     );
-    assert_eq!(
-        plain.layer().join("usr/bin").metadata().unwrap().mode() & 0o7777,
-        0o755
-    );
+    assert_eq!(plain.layer().join("usr/bin").metadata().unwrap().mode() & 0o7777, 0o755);
     assert_eq!(fs::read_to_string(plain.layer().join(&long)).unwrap(), "long");
 
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
@@ -233,18 +215,10 @@ fn unpacks_all_system_tar_formats() {
             tar.arg(".");
         }
         let output = tar.output().unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let sandbox = LayerSandbox::new();
         let unpacked = sandbox.unpack(&output.stdout).unwrap();
-        assert_eq!(
-            unpacked.diff_id,
-            crate::digest::sha256(&output.stdout),
-            "{format}"
-        );
+        assert_eq!(unpacked.diff_id, crate::digest::sha256(&output.stdout), "{format}");
         let layer = sandbox.layer();
         assert_eq!(fs::read(layer.join("big")).unwrap(), vec![7; 300_000]);
         assert_eq!(
@@ -252,11 +226,7 @@ fn unpacks_all_system_tar_formats() {
             layer.join("again").metadata().unwrap().ino()
         );
         if !short {
-            assert_eq!(
-                fs::read_to_string(layer.join("soft")).unwrap(),
-                "long",
-                "{format}"
-            );
+            assert_eq!(fs::read_to_string(layer.join("soft")).unwrap(), "long", "{format}");
             assert_eq!(
                 fs::read_to_string(layer.join("caf\u{e9}")).unwrap(),
                 "accent",
@@ -346,9 +316,7 @@ fn paths_cannot_escape_the_layer() {
 fn symlinks_are_not_followed() {
     for target in ["/etc", "../outside", "/proc/self/root/etc", "."] {
         check(
-            RawTarBuilder::default()
-                .symlink("way", target)
-                .file("way/new", "x"),
+            RawTarBuilder::default().symlink("way", target).file("way/new", "x"),
             Err("entry \"way/new\" has a parent that is not a directory in the layer"),
         );
         check(
@@ -387,18 +355,12 @@ fn symlinks_are_not_followed() {
 fn hard_links_cannot_escape_the_layer() {
     let escapes = Err("entry \"hard\" leads out of the layer");
     let invalid_target = Err("entry \"hard\" links to a target that is not a file in the layer");
-    check(
-        RawTarBuilder::default().hard_link("hard", "../outside/secret"),
-        escapes,
-    );
+    check(RawTarBuilder::default().hard_link("hard", "../outside/secret"), escapes);
     check(
         RawTarBuilder::default().hard_link("hard", "/etc/passwd"),
         invalid_target,
     );
-    check(
-        RawTarBuilder::default().hard_link("hard", "missing"),
-        invalid_target,
-    );
+    check(RawTarBuilder::default().hard_link("hard", "missing"), invalid_target);
     check(
         RawTarBuilder::default().directory("d").hard_link("hard", "d"),
         invalid_target,
@@ -418,10 +380,7 @@ fn hard_links_cannot_escape_the_layer() {
         Ok(()),
     );
     assert_eq!(fs::read_to_string(sandbox.layer().join("hard")).unwrap(), "mine");
-    let sandbox = check(
-        RawTarBuilder::default().file("a", "kept").hard_link("a", "a"),
-        Ok(()),
-    );
+    let sandbox = check(RawTarBuilder::default().file("a", "kept").hard_link("a", "a"), Ok(()));
     assert_eq!(fs::read_to_string(sandbox.layer().join("a")).unwrap(), "kept");
 }
 
@@ -447,10 +406,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
         attribute(&layer.join("d/back"), "trusted.overlay.opaque").unwrap(),
         b"y"
     );
-    assert_eq!(
-        attribute(&layer.join("o"), "trusted.overlay.opaque").unwrap(),
-        b"y"
-    );
+    assert_eq!(attribute(&layer.join("o"), "trusted.overlay.opaque").unwrap(), b"y");
     assert_eq!(fs::read_dir(layer.join("d")).unwrap().count(), 3);
     assert_eq!(fs::read_dir(layer.join("o")).unwrap().count(), 0);
     for name in [".wh.", ".wh..", ".wh..."] {
@@ -489,10 +445,7 @@ fn only_allowed_xattrs_are_applied() {
             .directory("d")
             .pax_records(
                 b'x',
-                &[
-                    ("SCHILY.xattr.security.capability", capability),
-                    ("mtime", b"-1.25"),
-                ],
+                &[("SCHILY.xattr.security.capability", capability), ("mtime", b"-1.25")],
             )
             .file("f", "x"),
         Ok(()),
@@ -526,8 +479,7 @@ fn invalid_entry_sizes_are_rejected() {
     check(header("-0000000001\0"), Err("an invalid number in a header"));
     let two = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
     check(
-        two.header(Header::new(b'0', "f", "00000000005\0"))
-            .content(b"abcde"),
+        two.header(Header::new(b'0', "f", "00000000005\0")).content(b"abcde"),
         Err("two sizes for one entry"),
     );
     let one = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
@@ -622,9 +574,7 @@ fn ambiguous_headers_are_rejected() {
         "not a tar archive, or a damaged one: a header's checksum is wrong"
     );
     assert_eq!(
-        sandbox
-            .unpack(b"#!/bin/sh\necho this is no archive\n")
-            .unwrap_err(),
+        sandbox.unpack(b"#!/bin/sh\necho this is no archive\n").unwrap_err(),
         "cannot be read: it ends within an entry"
     );
 }
@@ -675,9 +625,7 @@ fn compression_does_not_change_the_layer() {
     let frames = [zstd(head), b"\x5f\x2a\x4d\x18\x02\0\0\0no".to_vec(), zstd(rest)].concat();
     for packed in [bzip2.finish().unwrap(), xz.finish().unwrap(), frames] {
         assert_eq!(LayerSandbox::new().unpack(&packed).unwrap(), expected);
-        LayerSandbox::new()
-            .unpack(&packed[..packed.len() / 2])
-            .unwrap_err();
+        LayerSandbox::new().unpack(&packed[..packed.len() / 2]).unwrap_err();
     }
     LayerSandbox::new().unpack(b"\x28\xb5\x2f\xfd\0\0").unwrap_err();
     LayerSandbox::new().unpack(b"\x1f\x8b\x08").unwrap_err();
@@ -703,25 +651,16 @@ fn sparse_files_stay_sparse() {
             .arg("holes")
             .output()
             .unwrap();
-        assert!(
-            packed.stdout.len() < 1 << 20,
-            "{form:?} was not packed with holes"
-        );
+        assert!(packed.stdout.len() < 1 << 20, "{form:?} was not packed with holes");
         let layer = LayerSandbox::new();
         layer.unpack(&packed.stdout).unwrap();
         let found = layer.layer().join("holes");
-        assert!(
-            fs::read(&found).unwrap() == expected,
-            "{form:?} has the wrong content"
-        );
+        assert!(fs::read(&found).unwrap() == expected, "{form:?} has the wrong content");
         assert!(found.metadata().unwrap().blocks() < 2048, "{form:?} has no holes");
     }
     let hostile = |map: &str| {
         RawTarBuilder::default()
-            .pax_records(
-                b'x',
-                &[("GNU.sparse.map", map.as_bytes()), ("GNU.sparse.size", b"10")],
-            )
+            .pax_records(b'x', &[("GNU.sparse.map", map.as_bytes()), ("GNU.sparse.size", b"10")])
             .file("f", "12")
     };
     for map in ["0,1", "0,1,0,1", "9,2", "18446744073709551615,2"] {

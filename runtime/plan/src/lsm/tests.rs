@@ -52,11 +52,7 @@ fn options_change_labels() {
             "system_u:system_r:container_t:s0:c1,c2",
             "system_u:object_r:container_file_t:s0:c1,c2",
         ),
-        (
-            &["disable"],
-            "",
-            "system_u:object_r:container_file_t:s0:c1022,c1023",
-        ),
+        (&["disable"], "", "system_u:object_r:container_file_t:s0:c1022,c1023"),
         (
             &["type:x_t", "disable"],
             "",

@@ -35,8 +35,7 @@ fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
         "" => "rwm",
         access => access,
     };
-    let (read, write, mknod) =
-        self::parse_access(access).ok_or_else(|| PlanError::DeviceMode(access.to_owned()))?;
+    let (read, write, mknod) = self::parse_access(access).ok_or_else(|| PlanError::DeviceMode(access.to_owned()))?;
     Ok(DeviceRequest {
         host,
         container,

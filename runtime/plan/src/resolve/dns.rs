@@ -37,9 +37,7 @@ pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<
                 address: None,
             });
         }
-        let bare = address
-            .strip_prefix('[')
-            .and_then(|address| address.strip_suffix(']'));
+        let bare = address.strip_prefix('[').and_then(|address| address.strip_suffix(']'));
         let address = bare
             .unwrap_or(address)
             .parse()

@@ -13,12 +13,7 @@ use crate::step::Stdin;
 ///
 /// # Errors
 /// If an option is unsupported or invalid.
-pub fn resolve_exec(
-    config: &ExecConfig,
-    start: &ExecStart,
-    id: &str,
-    spec: &Spec,
-) -> Result<ExecSpec, PlanError> {
+pub fn resolve_exec(config: &ExecConfig, start: &ExecStart, id: &str, spec: &Spec) -> Result<ExecSpec, PlanError> {
     let command = config.cmd.clone().unwrap_or_default().0;
     if command.first().is_none_or(String::is_empty) {
         return Err(PlanError::NoExecCommand);

@@ -26,18 +26,10 @@ pub(super) fn resolve(
 /// Returns the `label=` security options. By default, a container that shares another's PID or IPC namespace
 /// takes its label to get access. Sharing the host's disables labeling, since no container label may access
 /// those.
-fn options(
-    host: &HostConfig,
-    shared: &NamespaceModes,
-    context: &ResolveContext,
-) -> Result<Vec<String>, PlanError> {
+fn options(host: &HostConfig, shared: &NamespaceModes, context: &ResolveContext) -> Result<Vec<String>, PlanError> {
     let requested = host.security_opt.iter().flatten();
     let requested: Vec<String> = requested
-        .filter_map(|option| {
-            option
-                .strip_prefix("label=")
-                .or_else(|| option.strip_prefix("label:"))
-        })
+        .filter_map(|option| option.strip_prefix("label=").or_else(|| option.strip_prefix("label:")))
         .map(ToOwned::to_owned)
         .collect();
     if !requested.is_empty() {

@@ -61,9 +61,14 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
     }
     let swappiness = match host.memory_swappiness {
         None | Some(-1) => None,
-        Some(value) => Some(u8::try_from(value).ok().filter(|value| *value <= 100).ok_or(
-            PlanError::Limit("Invalid value for MemorySwappiness, valid memory swappiness range is 0-100"),
-        )?),
+        Some(value) => Some(
+            u8::try_from(value)
+                .ok()
+                .filter(|value| *value <= 100)
+                .ok_or(PlanError::Limit(
+                    "Invalid value for MemorySwappiness, valid memory swappiness range is 0-100",
+                ))?,
+        ),
     };
     Ok(Limits {
         memory,
@@ -140,9 +145,7 @@ fn shares(requested: i64) -> Result<Option<u64>, PlanError> {
     match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(shares) if (2..=MAX_SHARES).contains(&shares) => Ok(Some(shares)),
-        _ => Err(PlanError::Limit(
-            "invalid CPU shares: the range is from 2 to 262144",
-        )),
+        _ => Err(PlanError::Limit("invalid CPU shares: the range is from 2 to 262144")),
     }
 }
 
@@ -173,9 +176,7 @@ fn quota(host: &HostConfig, features: &HostFeatures) -> Result<Option<CpuQuota>,
     };
     let quota = u64::try_from(host.cpu_quota).ok().filter(|quota| *quota > 0);
     if quota.is_some_and(|quota| quota < MIN_QUOTA) {
-        return Err(PlanError::Limit(
-            "CPU cfs quota can not be less than 1ms (i.e. 1000)",
-        ));
+        return Err(PlanError::Limit("CPU cfs quota can not be less than 1ms (i.e. 1000)"));
     }
     require_cpu_quota(features)?;
     Ok(Some(CpuQuota { quota, period }))

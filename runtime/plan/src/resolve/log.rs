@@ -122,14 +122,11 @@ mod tests {
     use super::*;
 
     fn check(text: &str) -> String {
-        let host: HostConfig =
-            serde_json::from_str(&format!(r#"{{"LogConfig":{text}}}"#)).expect("a request");
+        let host: HostConfig = serde_json::from_str(&format!(r#"{{"LogConfig":{text}}}"#)).expect("a request");
         match resolve(&host) {
             Ok(Log { kept: false, .. }) => "none".to_owned(),
             Ok(Log { limit: None, .. }) => "endless".to_owned(),
-            Ok(Log {
-                limit: Some(limit), ..
-            }) => format!("{} x {}", limit.max_size, limit.max_files),
+            Ok(Log { limit: Some(limit), .. }) => format!("{} x {}", limit.max_size, limit.max_files),
             Err(error) => error.to_string(),
         }
     }

@@ -39,20 +39,14 @@ pub(super) fn resolve(
 ) -> Result<Vec<UserMount>, PlanError> {
     let host = &request.host_config;
     let binds = host.binds.iter().flatten().map(|text| parse_bind(text, features));
-    let listed = host
-        .mounts
-        .iter()
-        .flatten()
-        .map(|requested| mount(requested, features));
+    let listed = host.mounts.iter().flatten().map(|requested| mount(requested, features));
     let tmpfs = host.tmpfs.iter().map(|(path, options)| tmpfs(path, options));
     let mut mounts = Vec::new();
     let mut targets = BTreeSet::new();
     for mount in binds.chain(listed).chain(tmpfs) {
         let mount = mount?;
         if !targets.insert(mount.target.clone()) {
-            return Err(PlanError::DuplicateMount(
-                mount.target.to_string_lossy().into_owned(),
-            ));
+            return Err(PlanError::DuplicateMount(mount.target.to_string_lossy().into_owned()));
         }
         mounts.push(mount);
     }
@@ -173,8 +167,8 @@ fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanErro
     let host_path = clean(source);
     let options = mode(options, host_path.as_deref(), features)?;
     let kind = if host_path.is_some() { "bind" } else { "volume" };
-    let target = validate_target_for(destination, host_path.as_deref())
-        .map_err(|reason| bind_error(text, kind, reason))?;
+    let target =
+        validate_target_for(destination, host_path.as_deref()).map_err(|reason| bind_error(text, kind, reason))?;
     let relabels = |path: &PathBuf| options.relabel.is_some() && !lsm::may_be_relabelled(path);
     if let Some(path) = host_path.as_ref().filter(|path| relabels(path)) {
         return Err(PlanError::Relabel(path.display().to_string()));
@@ -287,10 +281,7 @@ pub fn volume_name(text: &str) -> Result<String, PlanError> {
     /// The kernel's limit for the name of a directory.
     const MAX_NAME_BYTES: usize = 255;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    let first = text
-        .bytes()
-        .next()
-        .is_some_and(|byte| byte.is_ascii_alphanumeric());
+    let first = text.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
     if !first || !text.bytes().all(is_allowed) || text.len() > MAX_NAME_BYTES {
         return Err(PlanError::VolumeName(text.to_owned()));
     }
@@ -310,8 +301,8 @@ fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError>
         return Err(invalid("field Target must not be empty"));
     }
     let host_path = (mount.kind == "bind").then(|| clean(&mount.source)).flatten();
-    let destination = validate_target_for(&mount.target, host_path.as_deref())
-        .map_err(|reason| mount_error(&mount.kind, reason))?;
+    let destination =
+        validate_target_for(&mount.target, host_path.as_deref()).map_err(|reason| mount_error(&mount.kind, reason))?;
     if !["", "default", "consistent", "cached", "delegated"].contains(&mount.consistency.as_str()) {
         return Err(PlanError::UnsupportedValue {
             option: "Mounts.Consistency",
@@ -363,12 +354,13 @@ fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError>
 
 fn host_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
-    let path = clean(&mount.source)
-        .ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
+    let path =
+        clean(&mount.source).ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
     let propagation_mode = match options.propagation.as_str() {
         "" => default_propagation(&path, features),
-        name => parse_propagation(name)
-            .ok_or_else(|| mount_error(&mount.kind, PlanError::Propagation(name.to_owned())))?,
+        name => {
+            parse_propagation(name).ok_or_else(|| mount_error(&mount.kind, PlanError::Propagation(name.to_owned())))?
+        }
     };
     if options.read_only_force_recursive && (!mount.read_only || options.non_recursive) {
         return Err(PlanError::MountConfig {
@@ -396,9 +388,7 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     }
     // `Subpath` is unsupported because a symlink in the volume could redirect it anywhere.
     if !options.subpath.is_empty() {
-        return Err(PlanError::Unsupported(
-            "a part of a volume (VolumeOptions.Subpath)",
-        ));
+        return Err(PlanError::Unsupported("a part of a volume (VolumeOptions.Subpath)"));
     }
     Ok(MountSource::Volume(VolumeMount {
         name: match mount.source.as_str() {

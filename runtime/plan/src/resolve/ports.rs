@@ -24,12 +24,7 @@ pub(super) fn resolve(
     network: Network,
 ) -> Result<Vec<PublishedPort>, PlanError> {
     let mut ports: BTreeMap<(u16, Protocol), Vec<PublishedPort>> = BTreeMap::new();
-    for key in request
-        .config
-        .exposed_ports
-        .keys()
-        .chain(image.exposed_ports.keys())
-    {
+    for key in request.config.exposed_ports.keys().chain(image.exposed_ports.keys()) {
         for port in parse_port_range("ExposedPorts", key)? {
             ports.entry(port).or_default();
         }
@@ -107,9 +102,8 @@ fn merge_into_ranges(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
         let index = last
             .entry((port.protocol, port.host_ip, offset))
             .or_insert(ranges.len());
-        let follows = |port_range: &PublishedPort| {
-            port.container_port - port_range.container_port == port_range.more + 1
-        };
+        let follows =
+            |port_range: &PublishedPort| port.container_port - port_range.container_port == port_range.more + 1;
         if ranges.get(*index).is_some_and(follows) {
             ranges[*index].more += 1;
         } else {
@@ -146,9 +140,7 @@ fn parse_port_range(option: &'static str, text: &str) -> Result<Vec<(u16, Protoc
     };
     let (from, to) = ports.split_once('-').unwrap_or((ports, ports));
     match (number(from), number(to)) {
-        (Some(from), Some(to)) if 0 < from && from <= to => {
-            Ok((from..=to).map(|port| (port, protocol)).collect())
-        }
+        (Some(from), Some(to)) if 0 < from && from <= to => Ok((from..=to).map(|port| (port, protocol)).collect()),
         _ => Err(invalid("not a port from 1 to 65535")),
     }
 }
@@ -178,10 +170,7 @@ fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
 }
 
 /// The wildcard addresses used when a binding has no `HostIp`.
-const WILDCARD_ADDRESSES: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-    IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-];
+const WILDCARD_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
 
 fn addresses(text: &str) -> Result<Vec<IpAddr>, PlanError> {
     if text.is_empty() {

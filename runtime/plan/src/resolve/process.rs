@@ -45,11 +45,7 @@ pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<V
         }
     }
     let entrypoint = entrypoint.unwrap_or_default().0;
-    let entrypoint = if entrypoint == [""] {
-        Vec::new()
-    } else {
-        entrypoint
-    };
+    let entrypoint = if entrypoint == [""] { Vec::new() } else { entrypoint };
     let command = [entrypoint, arguments.unwrap_or_default().0].concat();
     if command.is_empty() {
         return Err(PlanError::NoCommand);
@@ -66,10 +62,7 @@ pub(super) fn environment(
 ) -> Result<Vec<String>, PlanError> {
     let key = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let named: BTreeSet<String> = config.env.iter().map(|variable| key(variable)).collect();
-    let from_image = image
-        .env
-        .iter()
-        .filter(|variable| !named.contains(&key(variable)));
+    let from_image = image.env.iter().filter(|variable| !named.contains(&key(variable)));
     let defaults = [format!("PATH={DEFAULT_PATH}"), format!("HOSTNAME={hostname}")];
     let overrides: Vec<String> = config.env.iter().chain(from_image).cloned().collect();
     merge_env(&defaults, &overrides)
@@ -162,12 +155,10 @@ pub(super) fn sysctls(
     host_uts: bool,
 ) -> Result<Vec<(String, String)>, PlanError> {
     let validate = |(name, value): (&String, &String)| {
-        let is_allowed =
-            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
         let is_valid = name.bytes().all(is_allowed) && name.split('.').all(|part| !part.is_empty());
         let is_network = name.starts_with("net.");
-        let is_namespaced =
-            is_network || NAMESPACED_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
+        let is_namespaced = is_network || NAMESPACED_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
         if !is_valid || !is_namespaced {
             return Err(PlanError::Sysctl(name.clone()));
         }

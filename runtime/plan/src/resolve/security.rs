@@ -29,13 +29,7 @@ pub const MASKED_PATHS: [&str; 11] = [
 const POWERCAP_PATH: &str = "/sys/devices/virtual/powercap";
 
 /// Docker's default read-only paths.
-pub const READ_ONLY_PATHS: [&str; 5] = [
-    "/proc/bus",
-    "/proc/fs",
-    "/proc/irq",
-    "/proc/sys",
-    "/proc/sysrq-trigger",
-];
+pub const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// Maximum masked paths, and read-only paths, per container.
 const MAX_PATHS: usize = 128;
@@ -81,9 +75,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
                 }
             }
             ("systempaths", Some(_)) => {
-                return Err(PlanError::Unsupported(
-                    "systempaths, which clients send as MaskedPaths",
-                ));
+                return Err(PlanError::Unsupported("systempaths, which clients send as MaskedPaths"));
             }
             ("writable-cgroups", _) => return Err(PlanError::Unsupported("writable cgroups")),
             _ => return Err(PlanError::SecurityOption(option.clone())),
@@ -102,9 +94,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
 /// Validates an AppArmor profile name. `unconfined` is always accepted; any other profile must be loaded.
 fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError> {
     if profile != lsm::UNCONFINED && features.apparmor.is_none() {
-        return Err(PlanError::Unsupported(
-            "an AppArmor profile on a host without AppArmor",
-        ));
+        return Err(PlanError::Unsupported("an AppArmor profile on a host without AppArmor"));
     }
     lsm::profile(Some(profile), false, features)?;
     Ok(profile.to_owned())
@@ -151,19 +141,15 @@ fn paths(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>,
         return Ok(default.iter().map(PathBuf::from).collect());
     };
     if requested.len() > MAX_PATHS {
-        return Err(PlanError::Limit(
-            "too many masked or read-only paths: the limit is 128",
-        ));
+        return Err(PlanError::Limit("too many masked or read-only paths: the limit is 128"));
     }
     let is_proc_or_sys = |path: &PathBuf| path.starts_with("/proc") || path.starts_with("/sys");
     let validate = |text: &String| {
-        clean(text)
-            .filter(is_proc_or_sys)
-            .ok_or_else(|| PlanError::Invalid {
-                option: "MaskedPaths or ReadonlyPaths",
-                value: text.clone(),
-                reason: "only paths below /proc and /sys can be hidden or made read-only",
-            })
+        clean(text).filter(is_proc_or_sys).ok_or_else(|| PlanError::Invalid {
+            option: "MaskedPaths or ReadonlyPaths",
+            value: text.clone(),
+            reason: "only paths below /proc and /sys can be hidden or made read-only",
+        })
     };
     requested.iter().map(validate).collect()
 }

@@ -31,10 +31,7 @@ pub struct ResolveContext {
 impl ResolveContext {
     /// Resolves a container reference to its ID. An unknown reference is returned unchanged.
     fn id(&self, reference: &str) -> String {
-        self.ids
-            .get(reference)
-            .cloned()
-            .unwrap_or_else(|| reference.to_owned())
+        self.ids.get(reference).cloned().unwrap_or_else(|| reference.to_owned())
     }
 }
 
@@ -57,10 +54,7 @@ pub(super) struct NamespaceModes {
     pub(super) network_of: Option<String>,
 }
 
-pub(super) fn resolve(
-    request: &CreateRequest,
-    context: &ResolveContext,
-) -> Result<NamespaceModes, PlanError> {
+pub(super) fn resolve(request: &CreateRequest, context: &ResolveContext) -> Result<NamespaceModes, PlanError> {
     let host = &request.host_config;
     let other = |mode: &str| {
         mode.strip_prefix(CONTAINER_PREFIX)
@@ -121,10 +115,7 @@ fn check_conflicts(request: &CreateRequest, host_uts: bool, joined: bool) -> Res
             "conflicting options: hostname and the network mode",
         ),
         (
-            joined
-                && (is_non_empty(&host.dns)
-                    || is_non_empty(&host.dns_search)
-                    || is_non_empty(&host.dns_options)),
+            joined && (is_non_empty(&host.dns) || is_non_empty(&host.dns_search) || is_non_empty(&host.dns_options)),
             "conflicting options: dns and the network mode",
         ),
         (

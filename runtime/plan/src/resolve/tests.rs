@@ -134,17 +134,11 @@ fn capabilities_are_limited_by_the_daemon_and_the_kernel() {
         1
     );
     assert_eq!(
-        set(
-            r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["CHOWN"]}}"#,
-            &features()
-        ) & 1,
+        set(r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["CHOWN"]}}"#, &features()) & 1,
         0
     );
     assert_eq!(
-        set(
-            r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#,
-            &features()
-        ),
+        set(r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#, &features()),
         0x1ff_ffff_ffff
     );
 }
@@ -183,10 +177,9 @@ fn parses_stop_signals() {
 #[test]
 fn image_config_supplies_defaults() {
     let request: CreateRequest = serde_json::from_str(r#"{"HostConfig":{"NetworkMode":"host"}}"#).unwrap();
-    let image: ImageConfig = serde_json::from_str(
-        r#"{"Cmd":["a"],"User":"web","StopSignal":"SIGINT","WorkingDir":"/w","Env":["A=1"]}"#,
-    )
-    .unwrap();
+    let image: ImageConfig =
+        serde_json::from_str(r#"{"Cmd":["a"],"User":"web","StopSignal":"SIGINT","WorkingDir":"/w","Env":["A=1"]}"#)
+            .unwrap();
     let spec = resolve(&request, &image, "abcdef", "name", &features()).unwrap();
     assert_eq!((spec.user.as_str(), spec.stop_signal), ("web", 2));
     assert_eq!(spec.working_dir, PathBuf::from("/w"));
@@ -214,8 +207,7 @@ fn paths_are_cleaned() {
 #[test]
 fn mount_host_and_port_counts_are_limited() {
     let features = features();
-    let list =
-        |count: usize, one: &dyn Fn(usize) -> String| (0..count).map(one).collect::<Vec<_>>().join(",");
+    let list = |count: usize, one: &dyn Fn(usize) -> String| (0..count).map(one).collect::<Vec<_>>().join(",");
     let mounts = list(257, &|index| format!("\"/h:/m{index}\""));
     assert_eq!(
         error(&format!(r#"{{"HostConfig":{{"Binds":[{mounts}]}}}}"#), &features),
@@ -223,10 +215,7 @@ fn mount_host_and_port_counts_are_limited() {
     );
     let hosts = list(1025, &|index| format!("\"h{index}:1.2.3.4\""));
     assert_eq!(
-        error(
-            &format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#),
-            &features
-        ),
+        error(&format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#), &features),
         "too many DNS or extra host entries: the limit is 1024"
     );
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
@@ -240,10 +229,7 @@ fn mount_host_and_port_counts_are_limited() {
 fn many_ports_are_merged_into_ranges() {
     let binding = |port: u32, host: u32| format!(r#""{port}/udp":[{{"HostPort":"{host}"}}]"#);
     let published = |bindings: Vec<String>| {
-        let request = format!(
-            r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#,
-            bindings.join(",")
-        );
+        let request = format!(r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#, bindings.join(","));
         let ranges = spec(&request, &features()).expect("valid request").published;
         let ranges = ranges.into_iter().filter(|row| row.host_ip.is_ipv4());
         ranges
@@ -286,10 +272,7 @@ fn cgroup_parent_is_validated() {
     for (path, reason) in [
         (format!("/{name}a"), "a name in it is longer than 255 bytes"),
         (format!("{longest}a"), "longer than 512 bytes"),
-        (
-            "/a/.".to_owned(),
-            "an empty name, '.' and '..' are not allowed in it",
-        ),
+        ("/a/.".to_owned(), "an empty name, '.' and '..' are not allowed in it"),
     ] {
         let message = parent(&path).unwrap_err().to_string();
         assert_eq!(message, format!("invalid CgroupParent: {path:?}: {reason}"));

@@ -78,9 +78,7 @@ fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
 
 /// Validates the options that a container update can change.
 pub(super) fn check_update(host: &HostConfig, features: &HostFeatures) -> Result<(), PlanError> {
-    let unsupported = resources(host, features)
-        .into_iter()
-        .find(|(requested, _)| *requested);
+    let unsupported = resources(host, features).into_iter().find(|(requested, _)| *requested);
     unsupported.map_or(Ok(()), |(_, name)| Err(PlanError::Unsupported(name)))?;
     restart_policy(host)
 }
@@ -128,10 +126,7 @@ fn privileges(host: &HostConfig) -> Vec<(bool, &'static str)> {
 fn host_options(host: &HostConfig) -> Vec<(bool, &'static str)> {
     vec![
         (!host.storage_opt.is_empty(), "storage options (StorageOpt)"),
-        (
-            !host.cgroup.is_empty(),
-            "the cgroup of another container (Cgroup)",
-        ),
+        (!host.cgroup.is_empty(), "the cgroup of another container (Cgroup)"),
     ]
 }
 
@@ -144,10 +139,8 @@ fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static 
     ];
     let v2 = features.cgroup.is_v2();
     let swappiness = host.memory_swappiness.is_some_and(|swappiness| swappiness != -1);
-    let windows = host.cpu_count != 0
-        || host.cpu_percent != 0
-        || host.io_maximum_iops != 0
-        || host.io_maximum_bandwidth != 0;
+    let windows =
+        host.cpu_count != 0 || host.cpu_percent != 0 || host.io_maximum_iops != 0 || host.io_maximum_bandwidth != 0;
     vec![
         (
             is_non_empty(host.blkio_weight_device.as_ref()),
@@ -165,10 +158,7 @@ fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static 
             host.cpu_realtime_runtime != 0,
             "real-time scheduling (CpuRealtimeRuntime)",
         ),
-        (
-            host.kernel_memory_tcp != 0,
-            "a limit on TCP memory (KernelMemoryTCP)",
-        ),
+        (host.kernel_memory_tcp != 0, "a limit on TCP memory (KernelMemoryTCP)"),
         (windows, "a limit of Windows (CpuCount, CpuPercent, IOMaximum...)"),
         (v2 && swappiness, "swappiness on cgroup v2 (MemorySwappiness)"),
         (

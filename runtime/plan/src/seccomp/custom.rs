@@ -100,11 +100,7 @@ pub(super) fn parse(text: &str) -> Result<Profile, PlanError> {
         return Err(invalid_profile("it has more than 1048576 bytes"));
     }
     let profile: Profile = serde_json::from_str(text).map_err(|error| invalid_profile(error.to_string()))?;
-    if profile
-        .listener_path
-        .as_ref()
-        .is_some_and(|path| !path.is_empty())
-    {
+    if profile.listener_path.as_ref().is_some_and(|path| !path.is_empty()) {
         return Err(invalid_profile("a listener is not supported"));
     }
     Ok(profile)
@@ -132,21 +128,15 @@ impl Profile {
                     .any(|own| own == name)
         };
         // A profile that lists no architectures covers only the native ABI.
-        let is_unspecified = self.architectures.as_ref().is_none_or(Vec::is_empty)
-            && self.arch_map.as_ref().is_none_or(Vec::is_empty);
+        let is_unspecified =
+            self.architectures.as_ref().is_none_or(Vec::is_empty) && self.arch_map.as_ref().is_none_or(Vec::is_empty);
         table.is_native() || (!is_unspecified && table.names.last().is_some_and(lists))
     }
 
     /// The syscalls explicitly denied by a default-allow profile.
-    pub(super) fn forbidden(
-        &self,
-        table: &SyscallTable,
-        capabilities: u64,
-        features: &HostFeatures,
-    ) -> BTreeSet<&str> {
-        let forbids = |return_value: Result<u32, PlanError>| {
-            return_value.is_ok_and(|return_value| !allows_syscall(return_value))
-        };
+    pub(super) fn forbidden(&self, table: &SyscallTable, capabilities: u64, features: &HostFeatures) -> BTreeSet<&str> {
+        let forbids =
+            |return_value: Result<u32, PlanError>| return_value.is_ok_and(|return_value| !allows_syscall(return_value));
         if forbids(self.default_return_value()) {
             return BTreeSet::new();
         }
@@ -168,8 +158,7 @@ impl Profile {
         for calls in self.syscalls.iter().flatten() {
             let return_value = parse_action(&calls.action, calls.errno_ret)?;
             let arguments = calls.args.as_deref().unwrap_or_default();
-            let comparisons: Vec<Comparison> =
-                arguments.iter().map(parse_comparison).collect::<Result<_, _>>()?;
+            let comparisons: Vec<Comparison> = arguments.iter().map(parse_comparison).collect::<Result<_, _>>()?;
             if !calls.applies(table, capabilities, features) {
                 continue;
             }
@@ -211,8 +200,7 @@ impl SyscallRule {
     fn applies(&self, table: &SyscallTable, capabilities: u64, features: &HostFeatures) -> bool {
         let held = |name: &String| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
         let matches_arch = |name: &String| table.profile_arches.contains(&name.as_str());
-        let meets_min_kernel =
-            |text: &String| kernel_version(text) <= kernel_version(&features.kernel_release);
+        let meets_min_kernel = |text: &String| kernel_version(text) <= kernel_version(&features.kernel_release);
         let included = self.includes.as_ref().is_none_or(|filter| {
             filter.caps.iter().flatten().all(held)
                 && filter
@@ -250,9 +238,7 @@ fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
     let with_errno = |code: u32| {
         let errno = errno.unwrap_or(EPERM);
         if errno > MAX_ERRNO {
-            return Err(invalid_profile(format!(
-                "the error number {errno} is out of range"
-            )));
+            return Err(invalid_profile(format!("the error number {errno} is out of range")));
         }
         Ok(code | errno)
     };

@@ -239,9 +239,5 @@ fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
 #[cfg(test)]
 pub(super) fn names() -> Vec<&'static str> {
     let conditions = conditional_syscalls().into_iter().map(|(name, _)| name);
-    ALLOWED
-        .into_iter()
-        .chain(FATAL_SYSCALLS)
-        .chain(conditions)
-        .collect()
+    ALLOWED.into_iter().chain(FATAL_SYSCALLS).chain(conditions).collect()
 }

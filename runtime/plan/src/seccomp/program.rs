@@ -191,11 +191,7 @@ pub(crate) fn compile_with(
 }
 
 /// Merges syscall numbers into ranges, returning each range's first number and action.
-fn ranges(
-    actions: &BTreeMap<u32, Action>,
-    missing: &dyn Fn(u32) -> Action,
-    newest_known: u32,
-) -> Vec<(u32, Action)> {
+fn ranges(actions: &BTreeMap<u32, Action>, missing: &dyn Fn(u32) -> Action, newest_known: u32) -> Vec<(u32, Action)> {
     let mut starts = actions.clone();
     let successors = actions.keys().filter_map(|number| number.checked_add(1));
     for number in successors.chain([0, newest_known + 1, X32_SYSCALL_BASE]) {

@@ -23,11 +23,7 @@ const UNKNOWN: Verdict = Verdict::Errno(38);
 
 /// Evaluates the filter. Returns the verdict and the number of instructions executed.
 fn run(program: &[u64], abi: u32, number: u32, arguments: [u64; 6]) -> (Verdict, usize) {
-    let call = Syscall {
-        abi,
-        number,
-        arguments,
-    };
+    let call = Syscall { abi, number, arguments };
     let (return_value, steps) = verdict(program, call).expect("valid BPF program");
     let verdict = match return_value & 0xffff_0000 {
         0x7fff_0000 => Verdict::Allow,
@@ -262,11 +258,7 @@ fn programs_are_short_and_quick() {
     for capabilities in [0, capabilities::DEFAULT, u64::MAX] {
         for architecture in [Architecture::X86_64, Architecture::Aarch64] {
             let filter = Filter::new(architecture, capabilities);
-            assert!(
-                filter.program.len() < 1500,
-                "{} instructions",
-                filter.program.len()
-            );
+            assert!(filter.program.len() < 1500, "{} instructions", filter.program.len());
             for table in tables::for_architecture(architecture) {
                 for number in 0..=NEWEST_KNOWN_SYSCALL {
                     let steps = run(&filter.program, table.audit, number, [0; 6]).1;
@@ -280,10 +272,7 @@ fn programs_are_short_and_quick() {
 /// Large search trees need jumps beyond the 8-bit conditional offset.
 #[test]
 fn long_jumps() {
-    let actions: BTreeMap<u32, Action> = (0..2000)
-        .step_by(2)
-        .map(|number| (number, Action::Allow))
-        .collect();
+    let actions: BTreeMap<u32, Action> = (0..2000).step_by(2).map(|number| (number, Action::Allow)).collect();
     let program = program::compile(&[(X86_64, actions)], 3000);
     for number in 0..2000 {
         let expected = if number % 2 == 0 { Verdict::Allow } else { DENIED };
@@ -445,11 +434,7 @@ fn arguments_are_compared_as_64_bit_values() {
         ([2, 0, 2], DENIED),
         ([9, 0, 0], Verdict::Allow),
     ] {
-        assert_eq!(
-            filter.call(X86_64, "lseek", &arguments),
-            expected,
-            "{arguments:?}"
-        );
+        assert_eq!(filter.call(X86_64, "lseek", &arguments), expected, "{arguments:?}");
     }
 }
 

@@ -84,10 +84,7 @@ impl Display for StageStep {
                 namespace,
                 with: Some(id),
             } => write!(formatter, "join the {namespace} of container {id}"),
-            Self::Share {
-                namespace,
-                with: None,
-            } => write!(formatter, "keep the {namespace} of the host"),
+            Self::Share { namespace, with: None } => write!(formatter, "keep the {namespace} of the host"),
             Self::SharedProcesses => formatter.write_str("mount the container's /proc"),
             Self::SharedMemory => formatter.write_str("mount the shared memory of the container"),
             Self::EnterNetwork => formatter.write_str("enter the network namespace"),
@@ -137,11 +134,9 @@ impl Display for StageStep {
             Self::NoNewPrivileges => formatter.write_str("set no_new_privs"),
             Self::Seccomp { .. } => formatter.write_str("load the seccomp filter"),
             Self::DropBounding { .. } => formatter.write_str("limit the bounding set"),
-            Self::Credentials(credentials) => write!(
-                formatter,
-                "become user {}, group {}",
-                credentials.uid, credentials.gid
-            ),
+            Self::Credentials(credentials) => {
+                write!(formatter, "become user {}, group {}", credentials.uid, credentials.gid)
+            }
             Self::Capabilities { .. } => formatter.write_str("set the capabilities"),
             Self::BeBorn => formatter.write_str("fork into the container's PID namespace"),
             Self::Exec(command) => write!(formatter, "exec {:?}", command.name()),

@@ -56,9 +56,7 @@ impl Plan {
     #[must_use]
     pub fn root_on_host(&self) -> Option<(u32, u32)> {
         self.stage.iter().find_map(|step| {
-            if let StageStep::EnterContainer { root: Some(root), .. } | StageStep::EnterUsers { root, .. } =
-                step
-            {
+            if let StageStep::EnterContainer { root: Some(root), .. } | StageStep::EnterUsers { root, .. } = step {
                 Some(*root)
             } else {
                 None

@@ -17,12 +17,7 @@ use crate::state::{Container, State};
 use crate::writes::TransactionBuilder;
 
 impl Agent<'_> {
-    fn write_handover_progress(
-        &self,
-        id: &str,
-        container: &Container,
-        is_stopped: bool,
-    ) -> TransactionBuilder {
+    fn write_handover_progress(&self, id: &str, container: &Container, is_stopped: bool) -> TransactionBuilder {
         let (key, mut writes) = (keys::container(id, "handover"), self.writes());
         writes
             .if_unchanged(id, container)
@@ -80,9 +75,8 @@ impl Agent<'_> {
             return None;
         }
         // A client may have restarted the container.
-        let is_stopped = |instance: &Instance| {
-            local.has_completed(id, container) && instance.run_state() != Some(RunState::Running)
-        };
+        let is_stopped =
+            |instance: &Instance| local.has_completed(id, container) && instance.run_state() != Some(RunState::Running);
         Some(if instance.is_none_or(is_stopped) {
             ReconcileStep::Release(self.write_handover_progress(id, container, true).build())
         } else {
@@ -99,17 +93,14 @@ impl Agent<'_> {
         container: &Container,
     ) -> Option<ReconcileStep> {
         let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
-        let is_incoming =
-            |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
+        let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
         let group: Vec<(&str, &Container)> = state.moving_with(container).filter(is_incoming).collect();
         let instance = local.instances.get(id);
         // The scheduler takes a reported failure to mean that no new instance runs.
         if let Some(failure) = local.failure(id, container) {
             return match instance {
                 Some(_) => Some(ReconcileStep::Remove),
-                None => self
-                    .report_failure(id, container, failure)
-                    .map(ReconcileStep::Release),
+                None => self.report_failure(id, container, failure).map(ReconcileStep::Release),
             };
         }
         if let Some(failure) = group
@@ -122,8 +113,8 @@ impl Agent<'_> {
             }));
         }
         let Some(instance) = instance else {
-            let is_next = self.may_create(state, local, container)
-                && !self.conflicts_with_evicted(state, local, container);
+            let is_next =
+                self.may_create(state, local, container) && !self.conflicts_with_evicted(state, local, container);
             return is_next.then_some(ReconcileStep::Create);
         };
         let Some(observed) = &instance.observed else {

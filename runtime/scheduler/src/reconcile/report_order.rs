@@ -25,11 +25,7 @@ pub(super) fn must_wait(
     (is_unpinned || has_exited)
         && others.any(|(other, before, now)| {
             is_unpinned && references(observed, other) && !is_running(before) && is_running(now)
-                || has_exited
-                    && references(now, id)
-                    && !is_pinned(before)
-                    && is_pinned(now)
-                    && is_running(now)
+                || has_exited && references(now, id) && !is_pinned(before) && is_pinned(now) && is_running(now)
         })
 }
 
@@ -42,10 +38,6 @@ fn is_pinned(status: &ContainerStatus) -> bool {
 }
 
 fn references(status: &ContainerStatus, id: &str) -> bool {
-    let mut referenced = status
-        .requirements
-        .ties
-        .iter()
-        .filter_map(LocalResource::container);
+    let mut referenced = status.requirements.ties.iter().filter_map(LocalResource::container);
     referenced.any(|referenced| referenced == id)
 }

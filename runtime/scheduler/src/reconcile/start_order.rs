@@ -101,30 +101,19 @@ impl Agent<'_> {
     }
 
     /// Whether a container's dependencies allow it to start. An exited or unhealthy dependency does not block it.
-    pub(super) fn may_start(
-        &self,
-        state: &State,
-        local: &LocalState,
-        id: &str,
-        container: &Container,
-    ) -> bool {
+    pub(super) fn may_start(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> bool {
         let is_started = |other: Entry<'_>| {
             self.has_instance(local, other)
                 && !local.needs_start(other.0, other.1)
                 && !local.is_interrupted(other.0, other.1)
         };
         let is_starting = |id: &str| {
-            let observed = local
-                .instances
-                .get(id)
-                .and_then(|instance| instance.observed.as_ref());
+            let observed = local.instances.get(id).and_then(|instance| instance.observed.as_ref());
             observed.is_some_and(|observed| observed.health == Health::Starting)
         };
         let is_met = |(other, needs_health): (Entry<'_>, bool)| {
             let is_new = other.1.observed().is_none();
-            is_new
-                || is_started(other) && !(needs_health && is_starting(other.0))
-                || waits_for(state, other, id)
+            is_new || is_started(other) && !(needs_health && is_starting(other.0)) || waits_for(state, other, id)
         };
         referenced_containers(state, container).all(is_started)
             && dependencies(state, container).into_iter().all(is_met)

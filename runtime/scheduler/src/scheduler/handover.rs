@@ -29,17 +29,12 @@ impl<'a> SchedulingRound<'a, '_> {
             self.drop_orders(group);
             return self.keep_on_host(group, &stays);
         }
-        let recent = group
-            .members
-            .iter()
-            .filter(|member| member.placement.index > since);
+        let recent = group.members.iter().filter(|member| member.placement.index > since);
         let plans = recent.filter_map(|member| member.container.plan.as_ref());
         let failed: BTreeMap<&'a String, &'a String> = plans.flat_map(|plan| &plan.value.failed).collect();
         let mut filters = vec![HostCheck::NoneOf("another host".to_owned(), vec![source])];
         filters.extend(
-            order.map(|order| {
-                HostCheck::OneOf("the host that was asked for".to_owned(), vec![&order.value.to])
-            }),
+            order.map(|order| HostCheck::OneOf("the host that was asked for".to_owned(), vec![&order.value.to])),
         );
         filters.extend(
             failed
@@ -100,9 +95,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
         // `drain` has already reported that the container stays, and a move would lose its files.
         let plan = group.first().container.plan.as_ref();
-        let stays = plan
-            .filter(|plan| plan.index > since)
-            .map(|plan| plan.stays.as_str());
+        let stays = plan.filter(|plan| plan.index > since).map(|plan| plan.stays.as_str());
         if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
             return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
         }
@@ -115,10 +108,7 @@ impl<'a> SchedulingRound<'a, '_> {
         // Moving the next replica as well could take the whole service down.
         self.unhealthy_after_move.iter().find_map(|other| {
             let (placement, service) = (other.placement.as_ref()?, &other.request.as_ref()?.service);
-            let is_replica = group
-                .members
-                .iter()
-                .any(|member| member.request.service == *service);
+            let is_replica = group.members.iter().any(|member| member.request.service == *service);
             // An unhealthy replica blocks the move until it recovers. An exited replica blocks only the
             // current command.
             let has_left = (placement.index > since || other.run_state() == RunState::Running)
@@ -136,10 +126,7 @@ impl<'a> SchedulingRound<'a, '_> {
     /// Aborts a planned move that cannot succeed, as soon as no new instance can run.
     pub(super) fn supervise_handover(&mut self, group: &Group<'a>) {
         let state = self.state;
-        let moving = group
-            .members
-            .iter()
-            .filter(|member| member.container.is_handing_over());
+        let moving = group.members.iter().filter(|member| member.container.is_handing_over());
         let aborted: Vec<(&GroupMember<'a>, String)> = moving
             .filter_map(|member| Some((member, self.reason_to_abort(member)?)))
             .collect();
@@ -152,9 +139,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 if container.failed().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
                 } else if state.is_lost(target) {
-                    writes
-                        .if_lost_and_unregistered(target)
-                        .evict_staged(id, container);
+                    writes.if_lost_and_unregistered(target).evict_staged(id, container);
                 }
                 writes.revert_placement(id, container, &plan);
             }
@@ -179,12 +164,9 @@ impl<'a> SchedulingRound<'a, '_> {
             .any(|(_, other)| other.host() != Some(target));
         // Once a member has stopped, the group waits for the target host, because the other members may be
         // about to stop.
-        let has_paused = !state.is_ready(target)
-            && state
-                .moving_with(container)
-                .all(|(_, other)| !other.is_old_stopped());
-        (is_incomplete && !container.is_old_stopped() || has_paused)
-            .then(|| "the cluster has changed".to_owned())
+        let has_paused =
+            !state.is_ready(target) && state.moving_with(container).all(|(_, other)| !other.is_old_stopped());
+        (is_incomplete && !container.is_old_stopped() || has_paused).then(|| "the cluster has changed".to_owned())
     }
 
     /// Whether the group's host is creating a container that will join the group.
@@ -200,18 +182,12 @@ impl<'a> SchedulingRound<'a, '_> {
             .flat_map(|requirements| &requirements.ties);
         ties.any(|tie| {
             let mut members = group.members.iter();
-            members.any(|member| {
-                member.observed.requirements.ties.contains(tie) || tie.container() == Some(member.id)
-            })
+            members.any(|member| member.observed.requirements.ties.contains(tie) || tie.container() == Some(member.id))
         })
     }
 
     fn drop_orders(&mut self, group: &Group<'a>) {
-        for member in group
-            .members
-            .iter()
-            .filter(|member| member.container.order.is_some())
-        {
+        for member in group.members.iter().filter(|member| member.container.order.is_some()) {
             let key = keys::container(member.id, "order");
             let mut writes = self.writes();
             self.send(

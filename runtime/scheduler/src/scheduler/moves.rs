@@ -33,11 +33,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if !is_settled {
             self.mark_moving(group);
         }
-        if group
-            .members
-            .iter()
-            .any(|member| member.container.is_handing_over())
-        {
+        if group.members.iter().any(|member| member.container.is_handing_over()) {
             return self.supervise_handover(group);
         }
         if let Some(holder) = self.recovered_host(group) {
@@ -50,32 +46,16 @@ impl<'a> SchedulingRound<'a, '_> {
         if state.is_lost(current_host) {
             return self.fail_over(group);
         }
-        if let Some(member) = group
-            .members
-            .iter()
-            .find(|member| member.container.failed().is_some())
-        {
+        if let Some(member) = group.members.iter().find(|member| member.container.failed().is_some()) {
             return self.handle_failure(group, *member);
         }
-        if group
-            .members
-            .iter()
-            .any(|member| member.placement.host != current_host)
-        {
+        if group.members.iter().any(|member| member.placement.host != current_host) {
             return self.reunite_group(group);
         }
-        if !is_settled
-            || group
-                .members
-                .iter()
-                .any(|member| member.container.handover.is_some())
-        {
+        if !is_settled || group.members.iter().any(|member| member.container.handover.is_some()) {
             return;
         }
-        let order = group
-            .members
-            .iter()
-            .find_map(|member| member.container.order.as_ref());
+        let order = group.members.iter().find_map(|member| member.container.order.as_ref());
         match order {
             Some(order) => self.hand_over(group, Some(order)),
             None if state.availability(current_host) == Availability::Drain => self.hand_over(group, None),
@@ -178,22 +158,12 @@ impl<'a> SchedulingRound<'a, '_> {
     /// Selects a new host for a group, preferring one where it has not failed, its ports are free and its
     /// images are present.
     pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
-        let plans = || {
-            group
-                .members
-                .iter()
-                .filter_map(|member| member.container.plan.as_ref())
-        };
+        let plans = || group.members.iter().filter_map(|member| member.container.plan.as_ref());
         let mut query = self.query_for(group);
         query.filters = filters;
         query.filters.push(HostCheck::has_no_stray(self.state, group));
-        let failed = plans()
-            .flat_map(|plan| plan.value.failed.keys())
-            .map(String::as_str);
-        let chosen = group
-            .members
-            .iter()
-            .flat_map(|member| &member.observed.chosen_ports);
+        let failed = plans().flat_map(|plan| plan.value.failed.keys()).map(String::as_str);
+        let chosen = group.members.iter().flat_map(|member| &member.observed.chosen_ports);
         let standby = plans().map(|plan| plan.value.standby.as_str());
         query.preferences = vec![
             HostCheck::NoneOf("has not failed with it".to_owned(), failed.collect()),
@@ -209,10 +179,7 @@ impl<'a> SchedulingRound<'a, '_> {
     fn handle_failure(&mut self, group: &Group<'a>, member: GroupMember<'a>) {
         self.mark_moving(group);
         let message = member.container.failed().map_or("", |failure| &failure.message);
-        let plans = group
-            .members
-            .iter()
-            .filter_map(|member| member.container.plan.as_ref());
+        let plans = group.members.iter().filter_map(|member| member.container.plan.as_ref());
         let failed = plans
             .flat_map(|plan| plan.value.failed.keys())
             .chain([&member.placement.value.host]);
@@ -347,8 +314,7 @@ impl<'a> SchedulingRound<'a, '_> {
             });
             if !is_up_to_date {
                 let mut plan = member.container.clone_plan();
-                (plan.standby, plan.waits, plan.stays) =
-                    (standby.to_owned(), waits.to_owned(), stays.to_owned());
+                (plan.standby, plan.waits, plan.stays) = (standby.to_owned(), waits.to_owned(), stays.to_owned());
                 self.write_plan(member.id, member.container, &plan);
             }
         }
@@ -367,9 +333,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     .set(keys::container(member.id, "plan"), &plan);
                 self.send(writes.evict(member.id, instance));
             } else {
-                self.replan(member.id, member.container, |plan| {
-                    waits.clone_into(&mut plan.waits)
-                });
+                self.replan(member.id, member.container, |plan| waits.clone_into(&mut plan.waits));
             }
         }
     }
@@ -377,9 +341,8 @@ impl<'a> SchedulingRound<'a, '_> {
     /// A member's old instance on a recovered host, when its new host was lost before taking over. The group
     /// cannot return because other members have moved, and there is no new host to evict the instance.
     fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
-        let is_stranded = |instance: &&Placement| {
-            self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host)
-        };
+        let is_stranded =
+            |instance: &&Placement| self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host);
         member.container.intact_instance().filter(is_stranded)
     }
 
@@ -418,8 +381,7 @@ impl<'a> SchedulingRound<'a, '_> {
         for members in moved.chunks(MAX_MOVES) {
             let mut writes = self.writes_to(host);
             for member in members {
-                let chosen =
-                    HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
+                let chosen = HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
                 let account = self.ledger().account(host);
                 let plan = Plan {
                     reasons: reasons
@@ -429,12 +391,10 @@ impl<'a> SchedulingRound<'a, '_> {
                         .collect(),
                     handover: ids.clone(),
                     failed: handover.cloned().unwrap_or_default(),
-                    starts: failed_over.as_ref().map_or_else(
-                        || member.starts_after_handover(),
-                        |started| started.contains(member.id),
-                    ),
-                    keeps_ports: account
-                        .is_some_and(|account| query.is_satisfied(&chosen, self.ledger(), account)),
+                    starts: failed_over
+                        .as_ref()
+                        .map_or_else(|| member.starts_after_handover(), |started| started.contains(member.id)),
+                    keeps_ports: account.is_some_and(|account| query.is_satisfied(&chosen, self.ledger(), account)),
                     ..Plan::default()
                 };
                 self.write_move(&mut writes, member, host, plan);
@@ -444,13 +404,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    fn write_move(
-        &self,
-        writes: &mut TransactionBuilder,
-        member: &GroupMember<'a>,
-        host: &str,
-        mut plan: Plan,
-    ) {
+    fn write_move(&self, writes: &mut TransactionBuilder, member: &GroupMember<'a>, host: &str, mut plan: Plan) {
         let (id, container, from) = (member.id, member.container, &member.placement.host);
         let before = container.clone_plan();
         writes.if_unchanged(id, container);
@@ -496,10 +450,7 @@ fn data_left_behind(state: &State, group: &Group<'_>, member: &GroupMember<'_>, 
         let mut reasons = container.clone_plan().reasons.into_iter();
         return reasons.find(|reason| reason.starts_with(LEFT_DATA));
     }
-    let (paths, holder) = (
-        &member.observed.anonymous_volumes,
-        member.container.instance_host()?,
-    );
+    let (paths, holder) = (&member.observed.anonymous_volumes, member.container.instance_host()?);
     (!paths.is_empty() && holder != to).then(|| {
         format!(
             "{LEFT_DATA} at {} stays on {}",

@@ -124,15 +124,12 @@ impl<'a> SchedulingRound<'a, '_> {
         // A container that shares resources cannot be reassigned: others may have been placed on its host
         // because of it.
         let is_soft = pending.container.failed().is_some_and(|failure| failure.is_soft);
-        let is_unshared = |pin: &'a Pin| {
-            is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == pending.id)
-        };
+        let is_unshared =
+            |pin: &'a Pin| is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == pending.id);
         let is_movable = pending.request.value.pins.iter().all(is_unshared);
         let (status, why) = match pending.container.failed() {
             Some(failure) => (failure.status, failure.message.clone()),
-            None if self.state.is_lost(&placement.host) => {
-                (UNAVAILABLE, format!("host {host} has fallen silent"))
-            }
+            None if self.state.is_lost(&placement.host) => (UNAVAILABLE, format!("host {host} has fallen silent")),
             None if is_movable && !pending.container.is_claimed() => {
                 self.timers
                     .has_elapsed(Timer::Unclaimed(placement.index), CLAIM_TIMEOUT_MS)
@@ -145,11 +142,7 @@ impl<'a> SchedulingRound<'a, '_> {
         plan.failed.insert(placement.host.clone(), why.clone());
         if is_movable && status >= SERVER_ERROR {
             let mut query = self.query(pending, users)?;
-            let accounts = self
-                .ledger()
-                .accounts
-                .iter()
-                .map(|account| account.host.id.as_str());
+            let accounts = self.ledger().accounts.iter().map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
             query.filters.push(HostCheck::NoneOf(why.clone(), failed));
             let choice = query.choose(self.ledger());
@@ -171,16 +164,10 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// Chooses a container's initial host.
-    fn schedule_initial(
-        &mut self,
-        pending: PendingContainer<'a>,
-        users: &ResourceUsers<'a>,
-    ) -> Option<&'a str> {
+    fn schedule_initial(&mut self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<&'a str> {
         let Some(query) = self.query(pending, users) else {
             let waits = "waits for containers that it belongs to, which move";
-            self.replan(pending.id, pending.container, |plan| {
-                waits.clone_into(&mut plan.waits)
-            });
+            self.replan(pending.id, pending.container, |plan| waits.clone_into(&mut plan.waits));
             return None;
         };
         let choice = query.choose(self.ledger());
@@ -211,17 +198,12 @@ impl<'a> SchedulingRound<'a, '_> {
                 return None;
             }
             let hosts: BTreeSet<&str> = resource_users.iter().map(|(_, host)| *host).collect();
-            let original_hosts = || {
-                HostCheck::OneOf(
-                    pin.description.clone(),
-                    pin.hosts.iter().map(String::as_str).collect(),
-                )
-            };
+            let original_hosts =
+                || HostCheck::OneOf(pin.description.clone(), pin.hosts.iter().map(String::as_str).collect());
             if !hosts.is_empty() {
-                query.filters.push(HostCheck::OneOf(
-                    pin.description.clone(),
-                    hosts.into_iter().collect(),
-                ));
+                query
+                    .filters
+                    .push(HostCheck::OneOf(pin.description.clone(), hosts.into_iter().collect()));
             } else if pin.is_soft {
                 query.preferences.push(original_hosts());
             } else {

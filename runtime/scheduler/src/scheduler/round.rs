@@ -43,17 +43,16 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: HostLosses) -> Self {
         let in_transit = state.containers.values().filter(|container| {
             let is_under_way = container.is_handing_over()
-                || container.failed().is_none()
-                    && (!container.is_settled() || container.is_starting_after_move());
+                || container.failed().is_none() && (!container.is_settled() || container.is_starting_after_move());
             // A host whose process restarts keeps its containers, and reports their health when it is back.
-            let is_awaited =
-                |host| state.is_ready(host) || container.is_starting_after_move() && !state.is_lost(host);
+            let is_awaited = |host| state.is_ready(host) || container.is_starting_after_move() && !state.is_lost(host);
             is_under_way && container.host().is_some_and(is_awaited)
         });
         let sources = in_transit.filter_map(|container| Some(container.plan.as_ref()?.from.as_str()));
-        let resuming = state.containers.values().filter(|container| {
-            container.state() == ContainerState::Resuming && container.failed().is_none()
-        });
+        let resuming = state
+            .containers
+            .values()
+            .filter(|container| container.state() == ContainerState::Resuming && container.failed().is_none());
         Self {
             state,
             ledger: OnceCell::new(),

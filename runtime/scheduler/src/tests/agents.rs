@@ -1,9 +1,7 @@
 //! Tests of scheduler election, and of agents with a lagging, unresponsive or restored store.
 
 use super::cluster::{Cluster, LEASE, named_request, prefer_host};
-use crate::{
-    Agent, Placement, ReconcileStep, RunState, Scheduler, is_superseded, keys, may_run, retire, submit,
-};
+use crate::{Agent, Placement, ReconcileStep, RunState, Scheduler, is_superseded, keys, may_run, retire, submit};
 
 #[test]
 fn removed_container_is_deleted_from_the_store() {
@@ -59,10 +57,7 @@ fn evicted_instance_is_removed_before_its_name_is_reused() {
         panic!("no claim transaction");
     };
     cluster.write(&claim);
-    assert_eq!(
-        cluster.next_steps("a"),
-        [("old".to_owned(), ReconcileStep::Remove)]
-    );
+    assert_eq!(cluster.next_steps("a"), [("old".to_owned(), ReconcileStep::Remove)]);
     cluster.stalled.clear();
     cluster.wait(0);
     assert_eq!(cluster.steps, ["a Remove old", "a Create new"]);
@@ -75,10 +70,7 @@ fn host_reclaims_container_missing_from_restored_backup() {
     cluster.run(&prefer_host("web", "b"));
     restore(&mut cluster);
     cluster.wait(0);
-    assert_eq!(
-        cluster.row("web").reasons,
-        ["its host had it when the store did not"]
-    );
+    assert_eq!(cluster.row("web").reasons, ["its host had it when the store did not"]);
     assert_eq!((cluster.running("web"), cluster.steps.len()), (vec!["b"], 0));
 }
 
@@ -163,8 +155,5 @@ fn reclaim_after_restore_includes_uploads() {
     instance.unwrap().uploads = std::sync::Arc::clone(&uploads);
     restore(&mut cluster);
     cluster.wait(0);
-    assert_eq!(
-        cluster.state.containers["web"].uploads.as_deref(),
-        Some(&*uploads)
-    );
+    assert_eq!(cluster.state.containers["web"].uploads.as_deref(), Some(&*uploads));
 }

@@ -109,8 +109,7 @@ impl Cluster {
             self.keys.insert(key.to_owned(), (value.to_owned(), index));
         } else {
             let prefix = format!("{key}/");
-            self.keys
-                .retain(|other, _| other != key && !other.starts_with(&prefix));
+            self.keys.retain(|other, _| other != key && !other.starts_with(&prefix));
         }
         self.state.apply(key, value, index);
     }
@@ -122,21 +121,17 @@ impl Cluster {
     /// Applies a transaction, and returns whether its conditions held.
     pub(super) fn write(&mut self, transaction: &Transaction) -> bool {
         assert!(transaction.conditions.len() + transaction.writes.len() <= 100);
-        let conditions_hold =
-            transaction
-                .conditions
-                .iter()
-                .all(|expected| match self.keys.get(&expected.key) {
-                    Some((value, index)) => {
-                        expected.prev_exist != Some(false)
-                            && expected.prev_index.is_none_or(|expected| expected == *index)
-                            && expected
-                                .prev_value
-                                .as_ref()
-                                .is_none_or(|expected| expected == value)
-                    }
-                    None => expected.prev_exist == Some(false),
-                });
+        let conditions_hold = transaction
+            .conditions
+            .iter()
+            .all(|expected| match self.keys.get(&expected.key) {
+                Some((value, index)) => {
+                    expected.prev_exist != Some(false)
+                        && expected.prev_index.is_none_or(|expected| expected == *index)
+                        && expected.prev_value.as_ref().is_none_or(|expected| expected == value)
+                }
+                None => expected.prev_exist == Some(false),
+            });
         for write in transaction.writes.iter().filter(|_| conditions_hold) {
             match write {
                 Write::Set(set) => self.put(&set.key, Some(&set.value)),
@@ -161,9 +156,7 @@ impl Cluster {
     }
 
     pub(super) fn label(&mut self, host: &str, name: &str, value: &str) {
-        self.set_host_document(host, |host| {
-            host.labels = [(name.to_owned(), value.to_owned())].into()
-        });
+        self.set_host_document(host, |host| host.labels = [(name.to_owned(), value.to_owned())].into());
     }
 
     pub(super) fn publish_status(&mut self, host: &str, change: impl FnOnce(&mut HostStatus)) {
@@ -240,9 +233,7 @@ impl Cluster {
                 ReconcileStep::Start | ReconcileStep::Stop => {
                     self.start_or_stop(host, id, *step == ReconcileStep::Start)
                 }
-                ReconcileStep::Fail(failure) => {
-                    drop(self.local(host).failures.insert(id.clone(), failure.clone()))
-                }
+                ReconcileStep::Fail(failure) => drop(self.local(host).failures.insert(id.clone(), failure.clone())),
                 ReconcileStep::Adopt => self.local(host).instances.get_mut(id).unwrap().staged = None,
                 ReconcileStep::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
             }
@@ -274,35 +265,16 @@ impl Cluster {
         if !starts {
             self.local(host).instances.get_mut(id).unwrap().stopped_for = Some(placement);
         }
-        let health = if starts {
-            self.initial_health
-        } else {
-            Health::Unchecked
-        };
+        let health = if starts { self.initial_health } else { Health::Unchecked };
         let observed = self.observed(host, id);
-        (observed.run_state, observed.health) = (
-            if starts {
-                RunState::Running
-            } else {
-                RunState::Ended
-            },
-            health,
-        );
+        (observed.run_state, observed.health) = (if starts { RunState::Running } else { RunState::Ended }, health);
         self.local(host).completed.insert(id.to_owned(), placement);
     }
 
     fn fetch(&mut self, host: &str, id: &str) {
-        let image = self.state.containers[id]
-            .request
-            .as_ref()
-            .unwrap()
-            .image
-            .id
-            .clone();
+        let image = self.state.containers[id].request.as_ref().unwrap().image.id.clone();
         self.locals.get_mut(host).unwrap().images.insert(image.clone());
-        self.publish_status(host, |status| {
-            drop(status.inventory.images.insert(image, Vec::new()))
-        });
+        self.publish_status(host, |status| drop(status.inventory.images.insert(image, Vec::new())));
     }
 
     fn create(&mut self, host: &str, id: &str) {
@@ -384,10 +356,7 @@ impl Cluster {
     /// Restores a backup as `berth restore` does.
     pub(super) fn restore(&mut self, backup: impl FnOnce(&mut Self)) {
         backup(self);
-        let keys = self
-            .keys
-            .iter()
-            .map(|(key, (value, _))| (key.clone(), value.clone()));
+        let keys = self.keys.iter().map(|(key, (value, _))| (key.clone(), value.clone()));
         self.write(&Transaction {
             conditions: Vec::new(),
             writes: writes_after_restore(&keys.collect()),

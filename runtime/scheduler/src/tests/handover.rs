@@ -37,12 +37,7 @@ fn create_failure_on_target_does_not_stop_the_old_instance() {
     cluster.broken.insert("b", 500);
     drain(&mut cluster);
     assert_eq!(cluster.steps, ["b Create web"]);
-    assert!(
-        cluster
-            .row("web")
-            .stays
-            .contains("can run it (b is broken): not b")
-    );
+    assert!(cluster.row("web").stays.contains("can run it (b is broken): not b"));
     cluster.broken.clear();
     drain(&mut cluster);
     assert_eq!(cluster.running("web"), ["b"], "repeating the command tries again");
@@ -148,10 +143,7 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
     );
     cluster.stalled.clear();
     cluster.wait(0);
-    assert!(
-        cluster.state.containers.is_empty()
-            && cluster.locals.values().all(|local| local.instances.is_empty())
-    );
+    assert!(cluster.state.containers.is_empty() && cluster.locals.values().all(|local| local.instances.is_empty()));
 }
 
 #[test]
@@ -221,9 +213,7 @@ fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
     let mut cluster = Cluster::of(&["a", "b"]);
     cluster.run(&prefer_host("db", "a"));
     let mut web = prefer_host("web", "a");
-    web.requirements
-        .ties
-        .insert(LocalResource::Container("db".to_owned()));
+    web.requirements.ties.insert(LocalResource::Container("db".to_owned()));
     cluster.run(&web);
     for (run_state, pin_reason, first) in [
         (RunState::Ended, Some("stopped container db"), "web"),
@@ -324,9 +314,7 @@ fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_sto
     cluster.set_availability("c", Availability::Pause);
     cluster.run(&prefer_host("db", "a"));
     let mut side = prefer_host("side", "a");
-    side.requirements
-        .ties
-        .insert(LocalResource::Container("db".to_owned()));
+    side.requirements.ties.insert(LocalResource::Container("db".to_owned()));
     cluster.run(&side);
     cluster.stalled.insert("a");
     drain(&mut cluster);

@@ -135,9 +135,7 @@ fn no_failover_from_a_host_marked_away() {
 fn unschedulable_container_waits_until_a_host_fits() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
     cluster.label("a", "storage", "ssd");
-    cluster.run(&request_with("db", |db| {
-        db.constraints.push(rule("storage==ssd"))
-    }));
+    cluster.run(&request_with("db", |db| db.constraints.push(rule("storage==ssd"))));
     assert_eq!(
         cluster.row("db").fail_over,
         "it moves when another host fits; none does now"
@@ -303,10 +301,7 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
         row.waits,
         "waits for host a: it has not confirmed its containers since the store was restored"
     );
-    assert!(
-        row.host == "a" && row.fail_over.starts_with("it waits"),
-        "{row:?}"
-    );
+    assert!(row.host == "a" && row.fail_over.starts_with("it waits"), "{row:?}");
     // Regaining the lease does not by itself confirm the host's containers.
     cluster.stalled.insert("a");
     cluster.revive("a");
@@ -342,10 +337,7 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
 fn a_container_that_has_failed_over_does_not_count_for_its_lost_host() {
     let mut cluster = web_on_a();
     let listed = ["web", "own"].map(|id| serde_json::json!({ "Id": id }));
-    cluster.set(
-        &keys::of("status", "a"),
-        &serde_json::json!({ "containers": listed }),
-    );
+    cluster.set(&keys::of("status", "a"), &serde_json::json!({ "containers": listed }));
     assert_eq!(cluster.state.remaining_on("a").count(), 2);
     cluster.lose_hosts(&["a"]);
     let ids: Vec<&str> = cluster

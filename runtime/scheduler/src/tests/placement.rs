@@ -5,8 +5,7 @@ use serde_json::json;
 
 use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
 use crate::{
-    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host,
-    submit, withdraw,
+    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host, submit, withdraw,
 };
 
 fn replica(name: &str) -> Request {
@@ -29,10 +28,7 @@ fn spread_prefers_fewest_replicas_then_lowest_utilization() {
         cluster.run(&request_with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
         "a"
     );
-    assert_eq!(
-        ["1", "2", "3"].map(|name| cluster.run(&replica(name))),
-        ["b", "c", "a"]
-    );
+    assert_eq!(["1", "2", "3"].map(|name| cluster.run(&replica(name))), ["b", "c", "a"]);
     assert_eq!(cluster.row("1").reasons, ["spread: b of a, b, c"]);
     assert_eq!(reserved_by_host(&cluster.state)["a"], (4 * GIB, 0));
 }
@@ -49,10 +45,7 @@ fn binpack_fills_one_host_before_the_next() {
 #[test]
 fn tie_goes_to_the_host_that_received_the_request() {
     let mut cluster = Cluster::of(&["a", "b", "c"]);
-    assert_eq!(
-        cluster.run(&request_with("web", |web| web.asked = "b".to_owned())),
-        "b"
-    );
+    assert_eq!(cluster.run(&request_with("web", |web| web.asked = "b".to_owned())), "b");
 }
 
 #[test]
@@ -118,10 +111,7 @@ fn unschedulable_request_is_rejected_with_all_reasons() {
         db.requirements.reserved.memory = 5 * GIB;
     });
     assert_eq!(cluster.run(&db), description);
-    assert_eq!(
-        explain_rejection(&cluster.state, "db").unwrap().refusal,
-        description
-    );
+    assert_eq!(explain_rejection(&cluster.state, "db").unwrap().refusal, description);
     assert!(cluster.state.containers.is_empty());
     assert!(
         !cluster.write(&submit("db", &db)),

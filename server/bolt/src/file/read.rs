@@ -174,9 +174,7 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     fn mark_visited(&mut self, node: u64, page: u64) -> Result<(), ReadError> {
-        let visited = usize::try_from(page)
-            .ok()
-            .and_then(|index| self.visited.get_mut(index));
+        let visited = usize::try_from(page).ok().and_then(|index| self.visited.get_mut(index));
         let visited = visited.ok_or(corrupt_page(node, "it lies beyond the end"))?;
         if std::mem::replace(visited, true) {
             return Err(corrupt_page(node, "it is used twice"));

@@ -158,11 +158,7 @@ impl<W: Write> Writer<W> {
                 table.extend(numbers.into_iter().flat_map(u32::to_le_bytes));
                 data.extend_from_slice(value);
             } else {
-                table.extend(
-                    [offset, to_u32(key.len())?]
-                        .into_iter()
-                        .flat_map(u32::to_le_bytes),
-                );
+                table.extend([offset, to_u32(key.len())?].into_iter().flat_map(u32::to_le_bytes));
                 table.extend_from_slice(value);
             }
         }
@@ -192,11 +188,7 @@ fn page_header(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
 fn meta(page: u64, layout: Layout) -> Vec<u8> {
     let mut meta = page_header(page, META, 0, 0);
     let page_bytes = to_u32(PAGE_BYTES).unwrap_or_default();
-    meta.extend(
-        [MAGIC, VERSION, page_bytes, 0]
-            .into_iter()
-            .flat_map(u32::to_le_bytes),
-    );
+    meta.extend([MAGIC, VERSION, page_bytes, 0].into_iter().flat_map(u32::to_le_bytes));
     let numbers = [layout.root, 0, FREE_LIST_PAGE, layout.pages, page];
     meta.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
     meta.extend(checksum(&meta[HEADER_BYTES..]).to_le_bytes());

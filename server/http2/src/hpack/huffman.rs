@@ -55,10 +55,7 @@ static DECODE_TABLE: ([CodeRange; MAX_CODE_BITS as usize + 1], [u8; 256]) = {
             }
             byte += 1;
         }
-        rows[length as usize] = CodeRange {
-            end,
-            cumulative_count,
-        };
+        rows[length as usize] = CodeRange { end, cumulative_count };
         length += 1;
     }
     (rows, bytes)
@@ -106,13 +103,7 @@ mod tests {
     fn padding_is_at_most_seven_ones() {
         assert_eq!(decode(b""), Some(Vec::new()));
         assert_eq!(decode(b"\x1f"), Some(b"a".to_vec()));
-        for invalid in [
-            &b"\x18"[..],
-            b"\x1e",
-            b"\x1f\xff",
-            b"\xff",
-            b"\xff\xff\xff\xfc\x7f",
-        ] {
+        for invalid in [&b"\x18"[..], b"\x1e", b"\x1f\xff", b"\xff", b"\xff\xff\xff\xfc\x7f"] {
             assert_eq!(decode(invalid), None, "{invalid:x?}");
         }
     }

@@ -44,11 +44,7 @@ async fn read(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Erro
     Ok((bytes, body.trailers().await?.unwrap_or(head.headers)))
 }
 
-async fn call(
-    client: &SendRequest<Bytes>,
-    builder: Head,
-    bytes: &[u8],
-) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
+async fn call(client: &SendRequest<Bytes>, builder: Head, bytes: &[u8]) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
     let (response, mut request) = start_call(client, builder).await;
     request.send_data(Bytes::copy_from_slice(bytes), true)?;
     read(response).await
@@ -56,9 +52,7 @@ async fn call(
 
 async fn assert_echoes(client: &SendRequest<Bytes>, length: usize) {
     let sent: Vec<u8> = (0..length).map(|at| (at % 251).to_le_bytes()[0]).collect();
-    let (bytes, status) = call(client, grpc_request("/echo"), &sent)
-        .await
-        .expect("a response");
+    let (bytes, status) = call(client, grpc_request("/echo"), &sent).await.expect("a response");
     assert!(
         bytes == sent && status["grpc-status"] == "0",
         "{length} bytes: {status:?}"
@@ -104,9 +98,7 @@ async fn arbitrary_metadata_survives_dynamic_table_evictions() {
     for round in 0..600 {
         random.seed(round % 200 / 2);
         let length = [1, 2, 30, 300, 5_000][random.usize(..5)];
-        let value: Vec<u8> = (0..length)
-            .map(|_| allowed[random.usize(..allowed.len())])
-            .collect();
+        let value: Vec<u8> = (0..length).map(|_| allowed[random.usize(..allowed.len())]).collect();
         let request = grpc_request("/metadata").header(format!("name-{}", round % 3), &value[..]);
         assert_eq!(call(&client, request, b"").await.expect("a response").0, value);
     }
@@ -135,8 +127,7 @@ async fn invalid_request_is_rejected_without_closing_the_connection() {
         read(response).await.expect_err("a reset").reason(),
         Some(Reason::HTTP_1_1_REQUIRED)
     );
-    let (response, _request) =
-        start_call(&client, grpc_request("/echo").header("token", "t".repeat(20_000))).await;
+    let (response, _request) = start_call(&client, grpc_request("/echo").header("token", "t".repeat(20_000))).await;
     let status = read(response).await.expect("a response").1;
     assert_eq!(status["grpc-message"], "the metadata has more than 16 KiB");
     assert_echoes(&client, 1).await;
@@ -197,14 +188,7 @@ async fn graceful_shutdown_finishes_open_calls_and_rejects_new_ones() {
     let (response, mut request) = start_call(&client, grpc_request("/echo")).await;
     server.shut_down.notify_one();
     settle().await;
-    assert!(
-        client
-            .clone()
-            .ready()
-            .await
-            .expect_err("no more calls")
-            .is_go_away()
-    );
+    assert!(client.clone().ready().await.expect_err("no more calls").is_go_away());
     assert!(!server.task.is_finished());
     request.send_data("last".into(), true).expect("a request");
     assert_eq!(read(response).await.expect("a response").0, b"last");

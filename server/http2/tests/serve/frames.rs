@@ -32,12 +32,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 /// A request header block with the invalid `:authority` that etcd's Go client 3.4 sends.
 fn header_block(path: &str) -> Vec<u8> {
     let start = [0x83, 0x86, 0x04, path.len().to_le_bytes()[0]];
-    [
-        &start,
-        path.as_bytes(),
-        b"\x41\x0ahttp://a:1\x5f\x10application/grpc",
-    ]
-    .concat()
+    [&start, path.as_bytes(), b"\x41\x0ahttp://a:1\x5f\x10application/grpc"].concat()
 }
 
 fn call(stream: u32, path: &str) -> Vec<u8> {
@@ -58,8 +53,7 @@ async fn read_frames(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
     let mut bytes = Vec::new();
     drop(tokio::time::timeout(Duration::from_secs(1), socket.read_to_end(&mut bytes)).await);
     let (mut rest, mut frames) = (&bytes[..], Vec::new());
-    while let Some((&[high, middle, low, kind, _, stream @ ..], after_header)) = rest.split_first_chunk::<9>()
-    {
+    while let Some((&[high, middle, low, kind, _, stream @ ..], after_header)) = rest.split_first_chunk::<9>() {
         let payload;
         (payload, rest) = after_header.split_at(usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]));
         frames.push((kind, u32::from_be_bytes(stream), payload.to_vec()));
@@ -70,10 +64,7 @@ async fn read_frames(socket: &mut DuplexStream) -> Vec<(u8, u32, Vec<u8>)> {
 /// Reads frames and returns the payloads of those with the given type.
 async fn read_payloads(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
     let frames = read_frames(socket).await.into_iter();
-    frames
-        .filter(|frame| frame.0 == kind)
-        .map(|frame| frame.2)
-        .collect()
+    frames.filter(|frame| frame.0 == kind).map(|frame| frame.2).collect()
 }
 
 /// A call that uses the optional protocol features: padding, priority, CONTINUATION, extensions and trailers.
@@ -130,10 +121,7 @@ async fn connection_error_sends_goaway_with_its_code() {
         (frame(WINDOW_UPDATE, 0, 0, &[0; 4]), protocol),
         (frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1]), protocol),
         (frame(SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0]), flow_control),
-        (
-            frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]),
-            flow_control,
-        ),
+        (frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]), flow_control),
         ((1..700).step_by(2).flat_map(pending).collect(), flow_control),
         (frame(SETTINGS, 0, 0, &[0; 5]), frame_size),
         (frame(PING, 0, 0, b"short"), frame_size),
@@ -147,11 +135,7 @@ async fn connection_error_sends_goaway_with_its_code() {
     for (number, (bytes, reason)) in cases.into_iter().enumerate() {
         let (server, mut socket) = connect(8 << 20).await;
         socket.write_all(&bytes).await.expect("a write");
-        assert_eq!(
-            read_payloads(&mut socket, GOAWAY).await[0][7],
-            reason,
-            "case {number}"
-        );
+        assert_eq!(read_payloads(&mut socket, GOAWAY).await[0][7], reason, "case {number}");
         assert!(within_timeout(server.task).await.expect("no panic").is_err());
     }
 }
@@ -192,8 +176,7 @@ async fn stream_error_resets_only_that_stream() {
 async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
     let (server, mut socket) = connect(4 << 20).await;
     let streams = |first: u32, count| (first..).step_by(2).take(count);
-    let cancelled =
-        streams(1, 15_000).flat_map(|id| [call(id, "/deaf"), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])]);
+    let cancelled = streams(1, 15_000).flat_map(|id| [call(id, "/deaf"), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])]);
     let kept = streams(30_001, 10_002).map(|id| call(id, "/deaf"));
     socket
         .write_all(&cancelled.chain(kept).collect::<Vec<_>>().concat())

@@ -35,9 +35,7 @@ impl Service for TestService {
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call {
         let (path, held) = (path.to_owned(), self.clone());
         Box::pin(async move {
-            let echo = body
-                .into_data_stream()
-                .map(|data| data.map_err(|never| match never {}));
+            let echo = body.into_data_stream().map(|data| data.map_err(|never| match never {}));
             let failure = || Status::new(Code::NotFound, "x".repeat(FAILURE_BYTES));
             let response = match path.as_str() {
                 "/echo" => echo.boxed(),
@@ -72,8 +70,7 @@ impl Server {
     pub(crate) fn start(socket_bytes: usize) -> (Server, DuplexStream) {
         let (client, socket) = tokio::io::duplex(socket_bytes);
         let (service, shut_down) = (TestService::default(), Arc::new(Notify::new()));
-        let (mut connection, shutdown_signal) =
-            (Connection::new(socket, service.clone()), Arc::clone(&shut_down));
+        let (mut connection, shutdown_signal) = (Connection::new(socket, service.clone()), Arc::clone(&shut_down));
         let task = tokio::spawn(async move {
             loop {
                 tokio::select! {

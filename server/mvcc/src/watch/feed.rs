@@ -80,10 +80,7 @@ impl Feed {
 
     /// The bytes of the queued changes up to a revision.
     pub(super) fn bytes_through(&self, revision: i64) -> u64 {
-        self.queue
-            .range(..self.position(revision + 1))
-            .map(Change::bytes)
-            .sum()
+        self.queue.range(..self.position(revision + 1)).map(Change::bytes).sum()
     }
 
     /// Drops the readers that still need this revision; they become lagging watches.
@@ -106,11 +103,7 @@ impl Feed {
     }
 
     /// The batch for a request. Skips `fill` if the request equals the previous one.
-    pub(super) fn batch(
-        &mut self,
-        request: BatchRequest,
-        fill: impl FnOnce(&Feed) -> ChangeBatch,
-    ) -> ChangeBatch {
+    pub(super) fn batch(&mut self, request: BatchRequest, fill: impl FnOnce(&Feed) -> ChangeBatch) -> ChangeBatch {
         if let Some((_, run)) = self.cached_batch.as_ref().filter(|(last, _)| *last == request) {
             return run.clone();
         }

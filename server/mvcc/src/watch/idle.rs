@@ -26,10 +26,7 @@ impl IdleWatches {
     }
 
     pub(super) fn take_all(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.0)
-            .into_iter()
-            .map(|(.., slot)| slot)
-            .collect()
+        std::mem::take(&mut self.0).into_iter().map(|(.., slot)| slot).collect()
     }
 
     /// Removes and returns the watches that match this version.

@@ -17,11 +17,7 @@ pub(super) struct FeedIndex {
 
 impl FeedIndex {
     /// Returns a span's feed id, calling `new` to create the feed if needed.
-    pub(super) fn add(
-        &mut self,
-        WatchSpec { key, end, .. }: &WatchSpec,
-        new: impl FnOnce() -> usize,
-    ) -> usize {
+    pub(super) fn add(&mut self, WatchSpec { key, end, .. }: &WatchSpec, new: impl FnOnce() -> usize) -> usize {
         if end.is_empty() {
             *self.keys.entry(key.clone()).or_insert_with(new)
         } else if prefix_end(key) == *end {
@@ -59,13 +55,7 @@ impl FeedIndex {
         let lengths = self.prefixes.range(..=key.len());
         let prefixes = lengths.filter_map(|(length, prefixes)| prefixes.get(&key[..*length]));
         let ranges = self.ranges.iter();
-        let ranges =
-            ranges.filter_map(|((first, end), feed)| Span::new(first, end).contains(key).then_some(feed));
-        self.keys
-            .get(key)
-            .into_iter()
-            .chain(prefixes)
-            .chain(ranges)
-            .copied()
+        let ranges = ranges.filter_map(|((first, end), feed)| Span::new(first, end).contains(key).then_some(feed));
+        self.keys.get(key).into_iter().chain(prefixes).chain(ranges).copied()
     }
 }

@@ -26,12 +26,7 @@ pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 impl HistorySummary {
     /// Skips ahead from `from` over revisions that change nothing in the span. `Break` means that the
     /// per-call work limit was reached.
-    pub(super) fn skip(
-        &mut self,
-        keyspace: &Keyspace,
-        span: Span<'_>,
-        mut from: i64,
-    ) -> ControlFlow<i64, i64> {
+    pub(super) fn skip(&mut self, keyspace: &Keyspace, span: Span<'_>, mut from: i64) -> ControlFlow<i64, i64> {
         let mut has_built = false;
         for _ in 0..MAX_SKIPPED_BLOCKS {
             let (end, block) = match self.0.range(from.saturating_add(1)..).next() {
@@ -47,11 +42,7 @@ impl HistorySummary {
                 }
             };
             let first = block.keys.partition_point(|key| key.as_ref() < span.key);
-            if block
-                .keys
-                .get(first)
-                .is_some_and(|key| span.contains(key.as_ref()))
-            {
+            if block.keys.get(first).is_some_and(|key| span.contains(key.as_ref())) {
                 return ControlFlow::Continue(from);
             }
             from = end;
@@ -95,11 +86,7 @@ mod tests {
     fn resumed_watches_get_their_changes_and_skip_the_blocks_that_others_have_read() {
         let (mut keyspace, quiet) = (Keyspace::default(), [2, 1_026, 1_027, 9_000, 20_000]);
         for revision in 2..=20_000 {
-            let key = if quiet.contains(&revision) {
-                "quiet/a"
-            } else {
-                "busy"
-            };
+            let key = if quiet.contains(&revision) { "quiet/a" } else { "busy" };
             keyspace
                 .txn(&TxnRequest::only(PutRequest {
                     key: key.into(),
@@ -125,9 +112,7 @@ mod tests {
                 (calls, more) = (calls + 1, batch.more);
             }
             assert!(
-                received
-                    .iter()
-                    .eq(quiet.iter().filter(|revision| **revision >= start)),
+                received.iter().eq(quiet.iter().filter(|revision| **revision >= start)),
                 "{start}: {received:?}"
             );
             calls

@@ -95,8 +95,7 @@ impl WatchGuard {
                 .filter(|now| now.hash == before.hash)
                 .map(|now| Principal::User(Arc::clone(now))),
         };
-        let is_allowed =
-            |principal: &Principal| principal.is_allowed(auth, &self.path, Access::Read, self.recursive);
+        let is_allowed = |principal: &Principal| principal.is_allowed(auth, &self.path, Access::Read, self.recursive);
         let permitted = !auth.is_enabled() || principal.as_ref().is_some_and(is_allowed);
         self.auth_version = auth.fingerprint();
         permitted
@@ -148,8 +147,7 @@ pub(crate) async fn principal(
             drop(published);
             let verified = app.passwords.check(&name, &password, hash.as_deref()).await?;
             let published = app.handle.published();
-            let user =
-                find_user(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
+            let user = find_user(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
             match user.map(Arc::clone) {
                 Some(user) if verified => {
                     credentials.promote(ConnectionClass::User);

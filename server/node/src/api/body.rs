@@ -44,10 +44,7 @@ impl http_body::Body for Body {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         match self.get_mut() {
             Body::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
             Body::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
@@ -111,9 +108,7 @@ pub(crate) async fn read(
     }
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
-    let expected = announced
-        .and_then(|bytes| usize::try_from(bytes).ok())
-        .unwrap_or(limit);
+    let expected = announced.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(limit);
     let mut upload = Upload::new(account, expected);
     while let Some(data) = upload
         .receive(next(&mut incoming))

@@ -63,10 +63,7 @@ impl KeysError {
         match self {
             KeysError::Store(error) => (status_of(error.code), error),
             KeysError::Reply(ReplyError::Store(error)) => (status_of(error.code), error),
-            KeysError::Reply(error) => (
-                reply_error_status(&error),
-                internal(&format!("etcdserver: {error}")),
-            ),
+            KeysError::Reply(error) => (reply_error_status(&error), internal(&format!("etcdserver: {error}"))),
             KeysError::Rejected(AdmissionError::DiskFull) => (
                 unavailable,
                 internal(&explained(
@@ -82,10 +79,9 @@ impl KeysError {
                 unavailable,
                 internal("the response would not fit into the memory: read smaller directories"),
             ),
-            KeysError::Form(FormError::Stalled) => (
-                StatusCode::REQUEST_TIMEOUT,
-                form("timed out reading the request body"),
-            ),
+            KeysError::Form(FormError::Stalled) => {
+                (StatusCode::REQUEST_TIMEOUT, form("timed out reading the request body"))
+            }
             KeysError::Rejected(AdmissionError::Overloaded) | KeysError::Form(FormError::Overloaded) => {
                 (unavailable, internal("etcdserver: too many requests"))
             }
@@ -93,9 +89,7 @@ impl KeysError {
                 StatusCode::INTERNAL_SERVER_ERROR,
                 internal("etcdserver: server stopped"),
             ),
-            KeysError::Form(FormError::TooLarge) => {
-                (StatusCode::PAYLOAD_TOO_LARGE, form("http: POST too large"))
-            }
+            KeysError::Form(FormError::TooLarge) => (StatusCode::PAYLOAD_TOO_LARGE, form("http: POST too large")),
             KeysError::Form(FormError::Truncated) => (StatusCode::BAD_REQUEST, form("unexpected EOF")),
             KeysError::TooManyWatches => (unavailable, internal("too many watches")),
         }
@@ -164,10 +158,7 @@ pub(crate) fn plain(status: StatusCode, text: &'static str) -> ApiResponse {
 pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
     let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     let headers = response.headers_mut();
-    headers.insert(
-        header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
-    );
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if !allow.is_empty() {
         headers.insert(header::ALLOW, HeaderValue::from_static(allow));
     }
@@ -233,10 +224,7 @@ pub(crate) async fn page_not_found() -> Response {
 fn not_found() -> Response {
     let nosniff = [
         (header::CONTENT_TYPE, TEXT),
-        (
-            header::X_CONTENT_TYPE_OPTIONS,
-            HeaderValue::from_static("nosniff"),
-        ),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ];
     (StatusCode::NOT_FOUND, nosniff, "404 page not found\n").into_response()
 }
@@ -291,18 +279,11 @@ impl IntoResponse for RouteError {
     fn into_response(self) -> Response {
         let (status, message) = match self {
             RouteError::Method(allow) => {
-                return method_not_allowed(allow)
-                    .map(axum::body::Body::new)
-                    .into_response();
+                return method_not_allowed(allow).map(axum::body::Body::new).into_response();
             }
             RouteError::Unhealthy => {
                 let body = "{\"health\":\"false\"}\n";
-                return (
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    [(header::CONTENT_TYPE, TEXT)],
-                    body,
-                )
-                    .into_response();
+                return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, TEXT)], body).into_response();
             }
             RouteError::LogLevel(level) => {
                 let message = format!("Invalid log level {level}");

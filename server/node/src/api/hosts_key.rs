@@ -45,8 +45,7 @@ pub(crate) fn check(path: &[u8], access: Access, recursive: bool) -> Result<(), 
     };
     let path = path.trim_ascii_end().strip_suffix(b"/").unwrap_or(path);
     // The root is exempt: its listings omit hidden keys, and it cannot be modified.
-    let covers_reserved =
-        !path.is_empty() && is_below(CLUSTER_DIR, path) && (recursive || access == Access::Write);
+    let covers_reserved = !path.is_empty() && is_below(CLUSTER_DIR, path) && (recursive || access == Access::Write);
     if is_below(path, CLUSTER_DIR) || covers_reserved {
         return Err(request_error(
             code::UNAUTHORIZED,

@@ -42,9 +42,7 @@ impl History for EtcdHistory<'_> {
         // Nested transactions can change a key twice in the compacted revision, and etcd keeps the second.
         let changes = self.0.changes_since(compacted).map(|change| &change.version);
         let changes = changes.take_while(|version| version.mod_revision() == compacted);
-        let last: BTreeMap<&[u8], u32> = changes
-            .map(|version| (version.key(), version.sub_revision()))
-            .collect();
+        let last: BTreeMap<&[u8], u32> = changes.map(|version| (version.key(), version.sub_revision())).collect();
         let kept = self.0.versions().filter(move |version| {
             version.mod_revision() != compacted || last.get(version.key()) == Some(&version.sub_revision())
         });
@@ -90,10 +88,7 @@ fn users(auth: &Auth) -> Vec<berth_bolt::User> {
 }
 
 /// Reads an etcd snapshot into a store, and also returns the snapshot's SHA-256. Blocking.
-pub(super) fn read(
-    file: impl Read + Seek,
-    skip_hash_check: bool,
-) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
+pub(super) fn read(file: impl Read + Seek, skip_hash_check: bool) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
     let import = Import::open(file, skip_hash_check)?;
     let mut store = Store::default();
     import_users(&mut store, &import.tables)?;
@@ -120,12 +115,10 @@ pub(super) fn read(
 
 fn import_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotError> {
     let mut apply = |kind: &str, name: &str, change| {
-        store
-            .change_users(&change)
-            .map_err(|error| EtcdSnapshotError::Users {
-                subject: format!("the {kind} {name:?}"),
-                error,
-            })
+        store.change_users(&change).map_err(|error| EtcdSnapshotError::Users {
+            subject: format!("the {kind} {name:?}"),
+            error,
+        })
     };
     let is_role = |name: &str| tables.roles.iter().any(|role| role.name == name);
     for berth_bolt::Role { name, permissions } in &tables.roles {

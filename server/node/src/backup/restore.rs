@@ -126,8 +126,8 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     match &options.ca_keys {
         _ if !header.encrypted => {}
         Some(path) => {
-            store = secrets::decrypt(&store, path, &header.id)
-                .ok_or_else(|| RestoreError::Key { path: path.clone() })?
+            store =
+                secrets::decrypt(&store, path, &header.id).ok_or_else(|| RestoreError::Key { path: path.clone() })?
         }
         None => store.erase(&cluster_directory()),
     }
@@ -155,9 +155,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty());
     let parent = File::open(parent.unwrap_or(Path::new(".")));
-    parent
-        .and_then(|parent| parent.sync_all())
-        .map_err(data_dir_error)?;
+    parent.and_then(|parent| parent.sync_all()).map_err(data_dir_error)?;
     Ok(restored)
 }
 
@@ -257,11 +255,7 @@ fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], S
     Ok((header, digest, store))
 }
 
-fn read_etcd(
-    path: &Path,
-    file: File,
-    skip_hash_check: bool,
-) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
+fn read_etcd(path: &Path, file: File, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let (store, digest) = etcd::read(file, skip_hash_check).map_err(|source| RestoreError::Etcd {
         path: path.to_path_buf(),
         source,
@@ -292,11 +286,7 @@ fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Resu
         _ => format!("{} {digest} {changes}", initial.token),
     };
     let id = |urls: &[String]| bootstrap::member_id(urls, &token);
-    let ids: BTreeSet<u64> = initial
-        .members
-        .iter()
-        .map(|member| id(&member.peer_urls))
-        .collect();
+    let ids: BTreeSet<u64> = initial.members.iter().map(|member| id(&member.peer_urls)).collect();
     let founder = |member: &crate::config::InitialMember| Member {
         id: id(&member.peer_urls),
         name: member.name.clone(),

@@ -26,10 +26,7 @@ pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str
         return Some(false);
     };
     if let Some(host) = outdated_host(store) {
-        tracing::warn!(
-            host,
-            "backups are not encrypted until this host is upgraded or removed"
-        );
+        tracing::warn!(host, "backups are not encrypted until this host is upgraded or removed");
         return Some(false);
     }
     let key = derive_keys(file, backup_id).into_iter().next()?;
@@ -66,10 +63,7 @@ fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
     let derive = |private: PrivateKeyDer<'_>| {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, backup_id.as_bytes()).extract(private.secret_der());
         Some(LessSafeKey::new(
-            secret
-                .expand(&[b"berth-backup 2"], &CHACHA20_POLY1305)
-                .ok()?
-                .into(),
+            secret.expand(&[b"berth-backup 2"], &CHACHA20_POLY1305).ok()?.into(),
         ))
     };
     let text = std::fs::read(file).unwrap_or_default();

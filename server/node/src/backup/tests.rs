@@ -107,10 +107,7 @@ fn every_truncation_and_bit_flip_is_detected() {
     longer.push(0);
     assert_eq!(
         read(&longer, 64).unwrap_err().to_string(),
-        format!(
-            "the file is damaged at byte {}: bytes follow the end",
-            backup.len()
-        )
+        format!("the file is damaged at byte {}: bytes follow the end", backup.len())
     );
 }
 
@@ -212,10 +209,7 @@ fn restore_rejects_non_empty_directory_and_corrupt_backup() {
     fs::write(&file, &bytes).unwrap();
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     let error = restore(&file, &options(scratch.path(), "a", None)).unwrap_err();
-    assert!(
-        error.to_string().ends_with("a: the directory is not empty"),
-        "{error}"
-    );
+    assert!(error.to_string().ends_with("a: the directory is not empty"), "{error}");
     fs::create_dir(scratch.path().join("empty")).unwrap();
     restore(&file, &options(scratch.path(), "empty", None)).unwrap();
     let error = restore(&file, &options(scratch.path(), "b", Some("x=http://h:1"))).unwrap_err();

@@ -133,9 +133,7 @@ impl DiscoveryClient {
             format!("{address}:{}", if secure { 443 } else { 80 })
         };
         let tls = match secure {
-            true => {
-                Some(ClientTls::open(ClientTlsSettings::default()).map_err(BootstrapError::DiscoveryTls)?)
-            }
+            true => Some(ClientTls::open(ClientTlsSettings::default()).map_err(BootstrapError::DiscoveryTls)?),
             false => None,
         };
         Ok(DiscoveryClient {
@@ -156,9 +154,7 @@ impl DiscoveryClient {
             other => return Err(DiscoveryError::Status(other)),
         };
         let size = size.filter(|size| (1..=MAX_INITIAL_MEMBERS).contains(size));
-        Ok(size.ok_or_else(|| BootstrapError::DiscoverySize {
-            url: self.url.clone(),
-        })?)
+        Ok(size.ok_or_else(|| BootstrapError::DiscoverySize { url: self.url.clone() })?)
     }
 
     /// Polls once without registering. Returns the members if all have registered.
@@ -173,11 +169,7 @@ impl DiscoveryClient {
     }
 
     /// Polls once, registering this member if necessary. Returns the members if all have registered.
-    async fn register_and_poll(
-        &self,
-        id: &str,
-        value: &str,
-    ) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
+    async fn register_and_poll(&self, id: &str, value: &str) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
         let size = self.size().await?;
         let mut registered = self.registrations().await?;
         if !registered.iter().any(|(registered_id, _)| registered_id == id) && registered.len() < size {
@@ -190,9 +182,7 @@ impl DiscoveryClient {
             }
             registered = self.registrations().await?;
         }
-        let full = || BootstrapError::DiscoveryFull {
-            url: self.url.clone(),
-        };
+        let full = || BootstrapError::DiscoveryFull { url: self.url.clone() };
         registered.truncate(size);
         let own = registered.iter().find(|(known, _)| known == id);
         match own {
@@ -285,14 +275,9 @@ impl DiscoveryClient {
             .map_err(|_| DiscoveryError::InvalidResponse)?;
         let response = sender.send_request(request).await?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-            .collect()
-            .await;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         driver.abort();
-        Ok((
-            status,
-            body.map_err(|_| DiscoveryError::InvalidResponse)?.to_bytes(),
-        ))
+        Ok((status, body.map_err(|_| DiscoveryError::InvalidResponse)?.to_bytes()))
     }
 }
 

@@ -9,9 +9,7 @@ use crate::disk::{Disk, OpenedDisk};
 use crate::error::NodeError;
 use crate::peers::fetch_cluster_info;
 use crate::tls::Tls;
-use berth_replica::{
-    Effect, HardState, Input, Member, Membership, Persist, Recovered, Replica, SnapshotMeta,
-};
+use berth_replica::{Effect, HardState, Input, Member, Membership, Persist, Recovered, Replica, SnapshotMeta};
 use berth_store::Store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,13 +36,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
         return Err(NodeError::NothingToForce { path: path() });
     }
     let task_config = config.clone();
-    let opened = blocking(move || {
-        Ok(Disk::open(
-            &task_config.data_dir,
-            &crate::disk::NewMember::default(),
-        )?)
-    })
-    .await?;
+    let opened = blocking(move || Ok(Disk::open(&task_config.data_dir, &crate::disk::NewMember::default())?)).await?;
     let task_config = config.clone();
     let (opened, saved_state) = blocking(move || replay_entire_log(opened, &task_config)).await?;
     let OpenedDisk { mut disk, origin, .. } = opened;
@@ -100,10 +92,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Applies the whole log as if all of it were committed. Nothing is written.
-fn replay_entire_log(
-    mut opened: OpenedDisk,
-    config: &NodeConfig,
-) -> Result<(OpenedDisk, RecoveredState), NodeError> {
+fn replay_entire_log(mut opened: OpenedDisk, config: &NodeConfig) -> Result<(OpenedDisk, RecoveredState), NodeError> {
     let mut recovered: Recovered = std::mem::take(&mut opened.recovered);
     let saved = recovered.snapshot.as_ref().map_or(0, |(mark, _)| mark.index);
     let last = recovered.entries.last().map_or(saved, |entry| entry.index);
@@ -117,10 +106,7 @@ fn replay_entire_log(
             if let Effect::Persist(Persist { number, .. }) = effect {
                 replica.queue(Input::Persisted { number }, 0);
             } else if let Effect::Fatal(error) = effect {
-                tracing::error!(
-                    error = &error as &dyn std::error::Error,
-                    "the log cannot be applied"
-                );
+                tracing::error!(error = &error as &dyn std::error::Error, "the log cannot be applied");
                 return Err(NodeError::EventLoopExited);
             }
         }
@@ -139,10 +125,7 @@ fn replay_entire_log(
 }
 
 fn is_sole_member(membership: &Membership, id: u64) -> bool {
-    membership.voters.len() == 1
-        && membership.is_voter(id)
-        && membership.members.len() == 1
-        && !membership.is_joint()
+    membership.voters.len() == 1 && membership.is_voter(id) && membership.members.len() == 1 && !membership.is_joint()
 }
 
 /// Fails if this member and the reachable ones form a quorum, since forcing would cause a split brain.
@@ -190,11 +173,7 @@ fn single_member_snapshot(saved_state: &RecoveredState, id: u64) -> Persist {
         membership.members.insert(id, member.clone());
     }
     membership.removed = saved_state.membership.removed.clone();
-    let removed = saved_state
-        .membership
-        .members
-        .keys()
-        .filter(|other| **other != id);
+    let removed = saved_state.membership.members.keys().filter(|other| **other != id);
     membership.removed.extend(removed);
     let mark = SnapshotMeta {
         index: saved_state.index + 1,
@@ -255,10 +234,7 @@ mod tests {
             ..Member::with_id(id)
         };
         let new_member = NewMember {
-            identity: Some(Identity {
-                member: 1,
-                cluster: 9,
-            }),
+            identity: Some(Identity { member: 1, cluster: 9 }),
             initial_members: vec![member(1), member(2), member(3)],
             ..NewMember::default()
         };
@@ -282,9 +258,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let mut config = config(100, 1_000);
         config.data_dir = dir.to_owned();
-        runtime
-            .expect("a runtime")
-            .block_on(force_new_cluster(&config, None))
+        runtime.expect("a runtime").block_on(force_new_cluster(&config, None))
     }
 
     /// Asserts the state expected after forcing and returns the cluster ID.
@@ -337,10 +311,7 @@ mod tests {
     fn fails_without_data_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let missing = dir.path().join("missing");
-        assert!(matches!(
-            run_force(&missing),
-            Err(NodeError::NothingToForce { .. })
-        ));
+        assert!(matches!(run_force(&missing), Err(NodeError::NothingToForce { .. })));
         assert!(!missing.exists());
     }
 }

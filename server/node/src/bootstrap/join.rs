@@ -35,15 +35,11 @@ pub(crate) async fn join(
         let mut mismatch = None;
         for url in &urls {
             match fetch_cluster_info(url, tls).await {
-                Ok(info) if info.members.is_empty() => {
-                    failures.push(format!("{url}: the member is still joining"))
-                }
-                Ok(info) => {
-                    match validate_join(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
-                        Ok(new_member) => return Ok(new_member),
-                        Err(error) => mismatch = Some(error),
-                    }
-                }
+                Ok(info) if info.members.is_empty() => failures.push(format!("{url}: the member is still joining")),
+                Ok(info) => match validate_join(initial, own, info, tls.is_some_and(|tls| tls.is_mandatory())) {
+                    Ok(new_member) => return Ok(new_member),
+                    Err(error) => mismatch = Some(error),
+                },
                 Err(error) => failures.push(format!("{url}: {}", chain(&error))),
             }
         }
@@ -70,11 +66,7 @@ fn validate_join(
     is_host: bool,
 ) -> Result<NewMember, BootstrapError> {
     let members: Vec<Member> = info.members.into_iter().map(Member::from).collect();
-    let find_by_urls = |urls: &[String]| {
-        members
-            .iter()
-            .find(|member| sorted(&member.peer_urls) == sorted(urls))
-    };
+    let find_by_urls = |urls: &[String]| members.iter().find(|member| sorted(&member.peer_urls) == sorted(urls));
     let local = find_by_urls(&own.peer_urls).ok_or_else(|| BootstrapError::NotAdded {
         name: own.name.clone(),
         urls: own.peer_urls.join(","),
@@ -178,8 +170,8 @@ mod tests {
             existing: true,
         };
         let own = initial.members.iter().find(|member| member.name == "b");
-        let new_member = validate_join(&initial, own.expect("this member"), response, false)
-            .map_err(|error| error.to_string())?;
+        let new_member =
+            validate_join(&initial, own.expect("this member"), response, false).map_err(|error| error.to_string())?;
         assert!(new_member.joins);
         let names = new_member.initial_members.into_iter().map(|member| member.name);
         Ok((new_member.identity.expect("an identity").member, names.collect()))
@@ -206,11 +198,7 @@ mod tests {
         };
         let response = info(
             None,
-            &[
-                (4, "a", "http://h:1"),
-                (5, "", "http://h:2"),
-                (6, "", "http://h:3"),
-            ],
+            &[(4, "a", "http://h:1"), (5, "", "http://h:2"), (6, "", "http://h:3")],
         );
         let member = validate_join(&initial, &initial.members[1], response, true).unwrap();
         assert_eq!(member.initial_members.len(), 3);

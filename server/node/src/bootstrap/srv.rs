@@ -47,9 +47,7 @@ impl SrvDiscovery {
         let mut members = Vec::with_capacity(targets.len());
         let mut found = false;
         for (number, target) in targets.iter().enumerate() {
-            let is_own = own_urls
-                .iter()
-                .any(|url| url.trim_end_matches('/') == target.url())
+            let is_own = own_urls.iter().any(|url| url.trim_end_matches('/') == target.url())
                 || lookup
                     .addresses(target)
                     .await
@@ -58,11 +56,7 @@ impl SrvDiscovery {
             let is_own = is_own && !found;
             found |= is_own;
             members.push(InitialMember {
-                name: if is_own {
-                    name.to_owned()
-                } else {
-                    number.to_string()
-                },
+                name: if is_own { name.to_owned() } else { number.to_string() },
                 peer_urls: vec![target.url()],
             });
         }
@@ -72,10 +66,7 @@ impl SrvDiscovery {
                 urls: own_urls.join(","),
             });
         }
-        let urls: Vec<String> = members
-            .iter()
-            .flat_map(|member| member.peer_urls.clone())
-            .collect();
+        let urls: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
         tracing::info!(
             domain = self.domain,
             members = urls.join(","),
@@ -92,10 +83,7 @@ impl SrvDiscovery {
     pub(crate) async fn gateway_urls(&self) -> Result<(Vec<String>, Vec<String>), BootstrapError> {
         let lookup = SrvLookup::new(self)?;
         let urls = |targets: Vec<Target>| targets.iter().map(Target::url).collect();
-        match (
-            lookup.targets("etcd-client").await,
-            lookup.targets("etcd-server").await,
-        ) {
+        match (lookup.targets("etcd-client").await, lookup.targets("etcd-server").await) {
             (Err(error), Err(_)) => Err(error),
             (Ok(clients), Err(_)) => Ok((urls(clients), Vec::new())),
             (Err(_), Ok(members)) => Ok((Vec::new(), urls(members))),

@@ -65,10 +65,7 @@ fn initial_members_derive_same_cluster_id() {
     );
     let reordered = "c=http://h3:2380,b=http://h2:7001,b=http://h2:2380,a=http://h1:2380";
     assert_eq!(identity(&bootstrap("b", reordered, "t")), identity(&b));
-    assert_ne!(
-        identity(&bootstrap("b", THREE, "u")).cluster,
-        identity(&b).cluster
-    );
+    assert_ne!(identity(&bootstrap("b", THREE, "u")).cluster, identity(&b).cluster);
     assert_eq!(bootstrap("b", "b=http://h2:2380", "t").identity, None);
 }
 
@@ -102,9 +99,7 @@ fn validation_errors_name_the_flag() {
             config.peer_listen.clear();
         }
         let initial = config.initial_cluster.as_ref().expect("a list of members");
-        let error = validate_initial_cluster(&config, initial)
-            .expect_err(text)
-            .to_string();
+        let error = validate_initial_cluster(&config, initial).expect_err(text).to_string();
         assert!(error.starts_with(flag), "{text}: {error}");
     }
     for text in ["", "a", "=http://h:1", "a=", "a=http://h:1,,", "a=http://h:1,b"] {

@@ -32,9 +32,7 @@ impl From<io::Error> for TunnelError {
 impl HttpProxy {
     /// Parses `[http://]HOST[:PORT]`.
     pub(crate) fn parse(text: &str) -> Result<HttpProxy, BootstrapError> {
-        let invalid = || BootstrapError::DiscoveryProxy {
-            text: text.to_owned(),
-        };
+        let invalid = || BootstrapError::DiscoveryProxy { text: text.to_owned() };
         let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
         let is_forbidden = |c: char| matches!(c, '/' | '?' | '#' | '@' | '%') || !c.is_ascii_graphic();
         if address.is_empty() || address.contains(is_forbidden) {

@@ -24,20 +24,13 @@ impl Pool {
 
     /// Returns `None` if there are waiters or too few free bytes.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
-        let permit = Arc::clone(&self.free)
-            .try_acquire_many_owned(self.count(bytes))
-            .ok()?;
+        let permit = Arc::clone(&self.free).try_acquire_many_owned(self.count(bytes)).ok()?;
         Some(Permit(Some(permit)))
     }
 
     pub(crate) async fn take(&self, bytes: usize) -> Permit {
         // The semaphore is never closed.
-        Permit(
-            Arc::clone(&self.free)
-                .acquire_many_owned(self.count(bytes))
-                .await
-                .ok(),
-        )
+        Permit(Arc::clone(&self.free).acquire_many_owned(self.count(bytes)).await.ok())
     }
 
     /// Always true while there are waiters, since the first waiter takes all free permits.

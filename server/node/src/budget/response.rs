@@ -89,9 +89,7 @@ impl Account {
             ConnectionClass::Unauthenticated => budget.take_from_slow_readers(allowance, bytes, false).await,
             ConnectionClass::User | ConnectionClass::Host => allowance.take(bytes).await,
         };
-        let shared = budget
-            .take_from_slow_readers(&budget.responses, bytes, true)
-            .await;
+        let shared = budget.take_from_slow_readers(&budget.responses, bytes, true).await;
         Reservation::Pooled(Arc::clone(self), [own, shared])
     }
 }
@@ -139,9 +137,7 @@ impl Reservation {
             Reservation::Charged(charge) => charge.set(bytes.capacity()),
             Reservation::Pooled(account, permits) => {
                 bytes.shrink_to_fit();
-                permits
-                    .iter_mut()
-                    .for_each(|permit| permit.shrink_to(bytes.len()));
+                permits.iter_mut().for_each(|permit| permit.shrink_to(bytes.len()));
                 id = account.budget.new_id();
                 lock(&account.budget.unsent)
                     .responses

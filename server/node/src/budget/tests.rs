@@ -101,10 +101,7 @@ async fn slow_reader_is_limited_to_quarter_of_pool_and_closed_under_contention()
         assert!(reader.try_reserve(MIB).is_none());
     }
     let other = budget.open_account();
-    assert!(
-        other.try_reserve(100 << 10).is_some(),
-        "a short response does not wait"
-    );
+    assert!(other.try_reserve(100 << 10).is_some(), "a short response does not wait");
     let mut waiting = std::pin::pin!(other.reserve(MIB));
     tokio::select! {
         _ = &mut waiting => panic!("the pool should be exhausted"),

@@ -119,8 +119,7 @@ impl Upload {
             let (now, received) = (Instant::now(), account.received.load(Ordering::Relaxed));
             let is_slow = received - std::mem::replace(&mut timer.received, received) < PROGRESS_BYTES;
             let is_contended = account.budget.uploads.is_exhausted()
-                || account.class() == ConnectionClass::Unauthenticated
-                    && account.allowance().uploads.is_exhausted();
+                || account.class() == ConnectionClass::Unauthenticated && account.allowance().uploads.is_exhausted();
             if now >= timer.deadline || is_slow && is_contended && self.permitted > 0 {
                 return Err(Stalled);
             }

@@ -137,9 +137,7 @@ impl PortService {
                 KeysError::from(AdmissionError::StaleData).into_api_response(&app.cluster_id)
             }
             ParsedPath::Clean(path) => match path.strip_prefix(b"/v2/keys") {
-                Some(key) if key.is_empty() || key.starts_with(b"/") => {
-                    keys::respond(app, state, key, request).await
-                }
+                Some(key) if key.is_empty() || key.starts_with(b"/") => keys::respond(app, state, key, request).await,
                 _ if *path == *transaction::PATH => transaction::respond(app, state, request).await,
                 _ => {
                     if auth::is_root_only(request.method(), &path) {
@@ -210,8 +208,7 @@ pub(crate) async fn serve<S: Socket>(
                     }
                 }
                 let _hyper = io.state.account.charge(HYPER_BYTES);
-                let Some((back, response)) =
-                    Box::pin(serve_with_hyper(io, port_service, shared, &mut phase)).await
+                let Some((back, response)) = Box::pin(serve_with_hyper(io, port_service, shared, &mut phase)).await
                 else {
                     return;
                 };

@@ -186,10 +186,7 @@ impl<S: Socket> Connection<'_, S> {
                 // Small requests are covered by the connection's base memory charge.
                 (
                     authorized,
-                    self.io
-                        .state
-                        .account
-                        .charge(2 * length.saturating_sub(READ_BYTES)),
+                    self.io.state.account.charge(2 * length.saturating_sub(READ_BYTES)),
                     length,
                 )
             }
@@ -327,12 +324,7 @@ fn parse_request(head: &RequestHead<'_>, key: &[u8], body: &[u8]) -> Result<Keys
 }
 
 /// Encodes a successful response. A large body is returned instead, to be sent separately without copying.
-fn write_success(
-    out: &mut Vec<u8>,
-    common_headers: &CommonHeaders,
-    success: Success,
-    date: &str,
-) -> Option<Bytes> {
+fn write_success(out: &mut Vec<u8>, common_headers: &CommonHeaders, success: Success, date: &str) -> Option<Bytes> {
     let Body::Full(body) = success.body else {
         return None;
     };

@@ -220,10 +220,7 @@ fn check_write(kind: &Kind, fields: &BTreeMap<Vec<u8>, Vec<u8>>) {
     assert_eq!(&*put.value, text("value").unwrap_or_default());
     assert_eq!((put.dir, put.refresh), (yes("dir"), yes("refresh")));
     let ttl = text("ttl").filter(|ttl| !ttl.is_empty());
-    assert_eq!(
-        put.ttl,
-        ttl.map(|ttl| str::from_utf8(ttl).unwrap().parse().unwrap())
-    );
+    assert_eq!(put.ttl, ttl.map(|ttl| str::from_utf8(ttl).unwrap().parse().unwrap()));
     assert!(!put.refresh || (put.ttl.is_some() && put.value.is_empty()));
 }
 
@@ -238,24 +235,13 @@ fn requests_parse_or_fail_with_an_error_code() {
         code::REFRESH_WITH_VALUE,
         code::REFRESH_WITHOUT_TTL,
     ];
-    let methods = [
-        Method::GET,
-        Method::PUT,
-        Method::POST,
-        Method::DELETE,
-        Method::HEAD,
-    ];
+    let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::HEAD];
     let mut inputs = Mutator::new("request", Vec::new(), DICTIONARY, 10 << 10);
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _report_on_panic = Naming { round, input: &input };
-        let (head, body) = input.split_at(
-            input
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .unwrap_or(input.len()),
-        );
+        let (head, body) = input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len()));
         let mut tokens = head.splitn(2, |byte| *byte == b' ');
         let method = Method::from_bytes(tokens.next().unwrap_or_default())
             .ok()
@@ -265,8 +251,7 @@ fn requests_parse_or_fail_with_an_error_code() {
         let cut = target.iter().position(|byte| *byte == b'?');
         let (path, query) = target.split_at(cut.unwrap_or(target.len()));
         let query = query.strip_prefix(b"?").unwrap_or_default();
-        let form =
-            matches!(method, Method::PUT | Method::POST).then(|| body.strip_prefix(b"\n").unwrap_or(body));
+        let form = matches!(method, Method::PUT | Method::POST).then(|| body.strip_prefix(b"\n").unwrap_or(body));
         let outcome = match keys_parse::parse(&method, path, query, form) {
             Ok(KeysRequest::Write { kind, .. }) => {
                 assert!(matches!(method, Method::PUT | Method::POST | Method::DELETE));
@@ -280,8 +265,7 @@ fn requests_parse_or_fail_with_an_error_code() {
             Ok(KeysRequest::Get { .. }) => "get",
             Err(error) => {
                 assert!(codes.contains(&error.code), "{error:?}");
-                let rendered: serde_json::Value =
-                    serde_json::from_slice(&keys_render::error(&error)).unwrap();
+                let rendered: serde_json::Value = serde_json::from_slice(&keys_render::error(&error)).unwrap();
                 assert_eq!(rendered["errorCode"], error.code);
                 "refused"
             }
@@ -339,10 +323,7 @@ fn reference_head(bytes: &[u8]) -> Option<ReferenceHead> {
     let target = rest.strip_suffix(" HTTP/1.1")?;
     let headers = lines.map(|line| {
         let (name, value) = line.split_once(':')?;
-        Some((
-            name.to_ascii_lowercase(),
-            value.trim_matches([' ', '\t']).to_owned(),
-        ))
+        Some((name.to_ascii_lowercase(), value.trim_matches([' ', '\t']).to_owned()))
     });
     Some((
         method.to_owned(),

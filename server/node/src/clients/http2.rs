@@ -42,11 +42,7 @@ pub(crate) async fn detect_preface<S: Socket>(
 }
 
 /// Serves a connection until it closes. On shutdown, sends GOAWAY and finishes in-flight calls.
-pub(crate) async fn serve<S: Socket>(
-    io: TrackedSocket<S>,
-    app: &Arc<App>,
-    phase: &mut watch::Receiver<Phase>,
-) {
+pub(crate) async fn serve<S: Socket>(io: TrackedSocket<S>, app: &Arc<App>, phase: &mut watch::Receiver<Phase>) {
     let calls = GrpcService {
         app: Arc::clone(app),
         account: Arc::clone(&io.state.account),

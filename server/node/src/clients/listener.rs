@@ -257,22 +257,9 @@ async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc
     }
 }
 
-async fn serve_stream<S: Socket>(
-    socket: S,
-    client_name: Option<Arc<str>>,
-    port: &Port,
-    account: &Arc<Account>,
-) {
-    let state =
-        Arc::new(ConnectionState::new(port.clock, Arc::clone(account)).with_client(client_name, S::SECURE));
-    connection::serve(
-        socket,
-        state,
-        &port.port_service,
-        &port.shared,
-        port.phase.clone(),
-    )
-    .await;
+async fn serve_stream<S: Socket>(socket: S, client_name: Option<Arc<str>>, port: &Port, account: &Arc<Account>) {
+    let state = Arc::new(ConnectionState::new(port.clock, Arc::clone(account)).with_client(client_name, S::SECURE));
+    connection::serve(socket, state, &port.port_service, &port.shared, port.phase.clone()).await;
 }
 
 /// Enables TCP keepalive and `TCP_USER_TIMEOUT` to detect dead clients.

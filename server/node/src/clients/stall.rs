@@ -54,8 +54,7 @@ impl StallDetector {
             }
             self.waiting.take_if(|(before, _)| *before != bytes);
             if bytes > 0 {
-                self.waiting
-                    .get_or_insert_with(|| (bytes, backlog.add_response(bytes)));
+                self.waiting.get_or_insert_with(|| (bytes, backlog.add_response(bytes)));
             }
         }
     }

@@ -197,11 +197,7 @@ fn head(headers: &HeaderMap) -> Vec<u8> {
 pub(crate) fn title_case(out: &mut Vec<u8>, name: &HeaderName) {
     let mut first = true;
     for letter in name.as_str().bytes() {
-        out.push(if first {
-            letter.to_ascii_uppercase()
-        } else {
-            letter
-        });
+        out.push(if first { letter.to_ascii_uppercase() } else { letter });
         first = letter == b'-';
     }
 }

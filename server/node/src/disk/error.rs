@@ -121,10 +121,7 @@ impl From<WalError> for DiskError {
 pub(super) fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> DiskError {
     move |source| {
         let path = path.to_path_buf();
-        if matches!(
-            source.kind(),
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-        ) {
+        if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             DiskError::NoSpace { path }
         } else {
             DiskError::Io { path, action, source }

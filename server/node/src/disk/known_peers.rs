@@ -83,9 +83,7 @@ impl KnownPeers {
     /// Those of `members` that are still recorded as non-members, with their data directory IDs.
     pub(crate) fn unpersisted_members(&self, members: &[u64]) -> Vec<(u64, u64)> {
         let peers = self.lock();
-        let known = members
-            .iter()
-            .filter_map(|id| Some((*id, *peers.non_members.get(id)?)));
+        let known = members.iter().filter_map(|id| Some((*id, *peers.non_members.get(id)?)));
         known.collect()
     }
 

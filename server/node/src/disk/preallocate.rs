@@ -136,10 +136,10 @@ impl SegmentPreparer {
         let state = self.shared.lock();
         self.shared.throttle.set_awaited(state.ready.is_empty());
         let missing = |state: &mut State| state.ready.is_empty() && state.failed.is_none();
-        let waited =
-            self.shared
-                .changed
-                .wait_timeout_while(state, self.shared.options.space_timeout, missing);
+        let waited = self
+            .shared
+            .changed
+            .wait_timeout_while(state, self.shared.options.space_timeout, missing);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         self.shared.throttle.set_awaited(false);
         if let Some(error) = state.failed.take() {

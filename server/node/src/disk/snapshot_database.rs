@@ -62,8 +62,7 @@ fn engine_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
 /// Writes and verifies a snapshot of size `bytes`. The files do not change afterwards.
 pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), DiskError> {
     // sled does not handle a full disk, so check the free space first.
-    if files::free_bytes(files::parent_of(snapshot))? < bytes * SPACE_AMPLIFICATION + DATABASE_OVERHEAD_BYTES
-    {
+    if files::free_bytes(files::parent_of(snapshot))? < bytes * SPACE_AMPLIFICATION + DATABASE_OVERHEAD_BYTES {
         return Err(DiskError::NoSpace {
             path: snapshot.to_path_buf(),
         });
@@ -93,9 +92,7 @@ fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
     let (file, deadline) = (files::open(&path)?, Instant::now() + LOCK_TIMEOUT);
     loop {
         match file.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                std::thread::sleep(LOCK_POLL_INTERVAL)
-            }
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL_INTERVAL),
             locked => return locked.map_err(|error| io_error(&path, "lock")(error.into())),
         }
     }
@@ -125,9 +122,7 @@ pub(super) fn is_page_table(name: &str) -> bool {
 pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
     let in_memory = PathBuf::from(format!("{TMPFS_DIR}/berth-snapshot-{:016x}", files::random()?));
     for copy in [scratch, &in_memory] {
-        if !files::free_bytes(files::parent_of(copy))
-            .is_ok_and(|free| free >= bytes + DATABASE_OVERHEAD_BYTES)
-        {
+        if !files::free_bytes(files::parent_of(copy)).is_ok_and(|free| free >= bytes + DATABASE_OVERHEAD_BYTES) {
             continue;
         }
         let state = copy_tree(snapshot, copy).map(|()| read_in_place(copy));

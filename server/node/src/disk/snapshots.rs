@@ -187,12 +187,7 @@ fn size_in_database(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
 }
 
 /// Writes and syncs a snapshot directory. The caller renames it and syncs the parent.
-fn build(
-    generation: &Path,
-    mark: &SnapshotMeta,
-    store: &Store,
-    throttle: &IoThrottle,
-) -> Result<(), DiskError> {
+fn build(generation: &Path, mark: &SnapshotMeta, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
     let snapshot = database(generation);
     files::create_dir(generation)?;
     let version = match size_in_database(mark, store) {
@@ -257,8 +252,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
     let read = |version| checksummed_file::read(path, NAME, version).map(|lines| (version, lines));
     let (version, lines) = match read(FILE_FORMAT) {
         Err(DiskError::Version {
-            found: DATABASE_FORMAT,
-            ..
+            found: DATABASE_FORMAT, ..
         }) => read(DATABASE_FORMAT),
         newest => newest,
     }?;
@@ -318,11 +312,7 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
 ///
 /// Older releases read the database in place. If sled rewrote it then, only the state digest can be verified,
 /// which is accepted only as a last resort.
-fn load(
-    generation: &Path,
-    position: Position,
-    is_last_resort: bool,
-) -> Result<(SnapshotMeta, Store), DiskError> {
+fn load(generation: &Path, position: Position, is_last_resort: bool) -> Result<(SnapshotMeta, Store), DiskError> {
     let mut manifest = read_manifest(&manifest(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
         return Err(corrupt(generation, 0, "manifest belongs to a different snapshot"));

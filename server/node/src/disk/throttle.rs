@@ -135,10 +135,7 @@ impl HeldFiles {
         HeldFiles(match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {
                 let children = files::list(path).unwrap_or_default();
-                children
-                    .iter()
-                    .flat_map(|inner| HeldFiles::open(inner).0)
-                    .collect()
+                children.iter().flat_map(|inner| HeldFiles::open(inner).0).collect()
             }
             Ok(metadata) if metadata.is_file() && metadata.len() > TRUNCATE_STEP_BYTES => {
                 files::open(path).into_iter().collect()

@@ -80,8 +80,8 @@ mod tests {
 
     #[test]
     fn waits_only_under_load_and_for_at_most_half_of_clients() {
-        let goals = [(1, 0), (6, 5), (6, 6), (20, 44), (256, 128)]
-            .map(|(one, other)| after(one, other).target_batch_size(100));
+        let goals =
+            [(1, 0), (6, 5), (6, 6), (20, 44), (256, 128)].map(|(one, other)| after(one, other).target_batch_size(100));
         assert_eq!(goals, [0, 0, 6, 32, 64]);
     }
 

@@ -44,8 +44,7 @@ impl EventLoop {
         status: &Status,
         now: Millis,
     ) -> Result<Change, ChangeOutcome> {
-        if status.role != Role::Leader || !status.ready || self.forwarded_writes.is_transferring(status, now)
-        {
+        if status.role != Role::Leader || !status.ready || self.forwarded_writes.is_transferring(status, now) {
             return Err(ChangeOutcome::Again);
         }
         let cluster = Arc::clone(self.effects.peers.cluster());
@@ -96,9 +95,7 @@ impl EventLoop {
         Err(if self.effects.is_new_leader() {
             ChangeOutcome::Again
         } else {
-            ChangeOutcome::Unsafe(format!(
-                "only {up} of {needed} members of a quorum would be reached"
-            ))
+            ChangeOutcome::Unsafe(format!("only {up} of {needed} members of a quorum would be reached"))
         })
     }
 
@@ -127,8 +124,7 @@ impl EventLoop {
     /// Per-tick membership maintenance.
     pub(super) fn maintain_membership(&mut self, now: Millis) {
         let status = self.replica.status();
-        self.pending_writes
-            .expire(now, self.replica.store().index(), &status);
+        self.pending_writes.expire(now, self.replica.store().index(), &status);
         for peer in self.effects.peers.take_unreachable() {
             self.replica.queue(Input::Unreachable { peer }, now);
         }
@@ -165,8 +161,7 @@ impl EventLoop {
         let cluster = self.effects.peers.cluster();
         let status = self.replica.status();
         let leads = status.role == Role::Leader;
-        let is_full =
-            |id: &u64| self.effects.peers.is_reachable(*id) && cluster.peer_log_space(*id) == LogSpace::Full;
+        let is_full = |id: &u64| self.effects.peers.is_reachable(*id) && cluster.peer_log_space(*id) == LogSpace::Full;
         let any_peer_full = || leads && self.replica.membership().voters.iter().any(is_full);
         let possible = has_space || (self.effects.has_reserve() && !any_peer_full());
         cluster.log_space.set(match (has_space, possible) {
@@ -223,10 +218,7 @@ impl EventLoop {
             .filter(|id| *id != own && has_space(id))
             .collect();
         // Try the candidates round-robin, in case a transfer fails.
-        let next = candidates
-            .iter()
-            .copied()
-            .find(|id| *id > self.last_transfer_target);
+        let next = candidates.iter().copied().find(|id| *id > self.last_transfer_target);
         let Some(next) = next.or(candidates.first().copied()) else {
             if !std::mem::replace(&mut self.leads_with_full_disk, true) {
                 tracing::warn!(
@@ -260,10 +252,7 @@ impl EventLoop {
             .copied()
             .filter(is_promotable)
             .collect();
-        let odd = self
-            .odd_voters
-            .as_ref()
-            .is_some_and(|odd| odd.load(Ordering::Relaxed));
+        let odd = self.odd_voters.as_ref().is_some_and(|odd| odd.load(Ordering::Relaxed));
         let voters = self.replica.membership().voters.len();
         if odd && voters % 2 == 1 && learners.iter().filter(|id| is_reachable(id)).count() < 2 {
             // One more voter would raise the quorum without improving fault tolerance.

@@ -13,8 +13,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Handle {
-    pub(crate) const PLAIN_URL_ERROR: &str =
-        "the members of a cluster of hosts have https URLs; berth join adds them";
+    pub(crate) const PLAIN_URL_ERROR: &str = "the members of a cluster of hosts have https URLs; berth join adds them";
 
     /// Performs a membership change. Waits for a leader and for other changes in progress, up to the write timeout.
     pub(crate) async fn change(&self, change: MembershipChange) -> ChangeOutcome {
@@ -52,12 +51,7 @@ impl Handle {
     }
 
     /// Waits until the change is visible on this member.
-    async fn wait_until_applied(
-        &self,
-        change: &MembershipChange,
-        previous_leader: u64,
-        deadline: Instant,
-    ) -> bool {
+    async fn wait_until_applied(&self, change: &MembershipChange, previous_leader: u64, deadline: Instant) -> bool {
         loop {
             let leader = self.published().status.leader;
             let leader_matches = match change {

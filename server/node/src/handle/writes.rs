@@ -22,8 +22,7 @@ const TRIM_BATCH_EVENTS: usize = 250;
 impl Handle {
     /// Proposes a write and waits for its result.
     pub(crate) async fn propose(&self, kind: Kind) -> Result<Reply, AdmissionError> {
-        self.propose_as(ConnectionClass::User, kind, Permit::default())
-            .await
+        self.propose_as(ConnectionClass::User, kind, Permit::default()).await
     }
 
     /// Like `propose`, for a given connection class. `permit` is held until the write is applied.
@@ -49,11 +48,7 @@ impl Handle {
         sent?.await.map_err(|_| AdmissionError::Stopped)
     }
 
-    async fn submit(
-        &self,
-        kind: Kind,
-        permits: [Permit; 2],
-    ) -> Result<oneshot::Receiver<Reply>, AdmissionError> {
+    async fn submit(&self, kind: Kind, permits: [Permit; 2]) -> Result<oneshot::Receiver<Reply>, AdmissionError> {
         if !self.accepts_write(&kind) {
             return Err(AdmissionError::DiskFull);
         }
@@ -124,9 +119,7 @@ impl Handle {
     async fn trim_history(&self) -> Option<()> {
         let _guard = self.trimming.lock().await;
         for _ in 0..HISTORY_EVENTS / TRIM_BATCH_EVENTS {
-            if !self.is_history_above(self.shared.budget.shares.history / 2)
-                || self.published().status.leader == 0
-            {
+            if !self.is_history_above(self.shared.budget.shares.history / 2) || self.published().status.leader == 0 {
                 break;
             }
             let mut last = None;

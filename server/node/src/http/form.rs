@@ -152,12 +152,7 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     let form = kind.eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
     // A trailing semicolon is allowed.
     let rest = &text[text.iter().position(|byte| *byte == b';').unwrap_or(text.len())..];
-    if !rest
-        .trim_ascii_end()
-        .strip_prefix(b";")
-        .unwrap_or_default()
-        .is_empty()
-    {
+    if !rest.trim_ascii_end().strip_prefix(b";").unwrap_or_default().is_empty() {
         check_parameters(rest)?;
     }
     Ok(form)

@@ -34,11 +34,7 @@ impl HostWhitelist {
 
     /// Whether a `Host` header value is allowed.
     pub fn allows(&self, host_header: &[u8]) -> bool {
-        !self.is_enabled()
-            || self
-                .listed
-                .iter()
-                .any(|host| host.as_bytes() == host_of(host_header))
+        !self.is_enabled() || self.listed.iter().any(|host| host.as_bytes() == host_of(host_header))
     }
 }
 
@@ -77,10 +73,7 @@ mod tests {
         ] {
             let list: Vec<String> = list.split(',').map(str::to_owned).collect();
             let mut headers = HeaderMap::new();
-            headers.insert(
-                header::HOST,
-                HeaderValue::from_str(host_header).expect("a header"),
-            );
+            headers.insert(header::HOST, HeaderValue::from_str(host_header).expect("a header"));
             assert_eq!(
                 HostWhitelist::new(&list).allows_request(&headers),
                 allowed,

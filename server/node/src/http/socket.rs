@@ -89,9 +89,7 @@ impl Socket for TlsStream<TcpStream> {
         // Flush first, so that rustls has buffer space for the new data.
         self.try_flush()?;
         let (_, session) = self.get_mut();
-        let taken = session
-            .writer()
-            .write(&bytes[..bytes.len().min(MAX_PLAIN_BYTES)])?;
+        let taken = session.writer().write(&bytes[..bytes.len().min(MAX_PLAIN_BYTES)])?;
         match self.try_flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             Ok(()) | Err(_) => Ok(taken),

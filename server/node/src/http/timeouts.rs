@@ -328,11 +328,7 @@ impl<S: Socket> AsyncRead for TrackedSocket<S> {
 }
 
 impl<S: Socket> AsyncWrite for TrackedSocket<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<std::io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
         let Some(rewritten) = with_words(bytes) else {
             let polled = Pin::new(&mut self.socket).poll_write(context, bytes);
             self.state.record_sent(bytes_written(&polled));

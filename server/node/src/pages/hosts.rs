@@ -22,13 +22,6 @@ pub(crate) async fn page(
     allow(&method, "GET,HEAD")?;
     let pages = app.host_pages.as_ref().ok_or(RouteError::NotFound)?;
     let auth_enabled = app.handle.published().view.auth().is_enabled();
-    let (content_type, body) = pages
-        .respond(&path, auth_enabled)
-        .await
-        .ok_or(RouteError::NotFound)?;
-    Ok((
-        [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))],
-        body,
-    )
-        .into_response())
+    let (content_type, body) = pages.respond(&path, auth_enabled).await.ok_or(RouteError::NotFound)?;
+    Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))], body).into_response())
 }

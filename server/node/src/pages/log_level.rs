@@ -17,11 +17,7 @@ const MAX_BODY_BYTES: usize = 1 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts a body such as `{"Level":"DEBUG"}`.
-pub(crate) async fn log_level(
-    State(app): State<Arc<App>>,
-    method: Method,
-    body: Body,
-) -> Result<Response, RouteError> {
+pub(crate) async fn log_level(State(app): State<Arc<App>>, method: Method, body: Body) -> Result<Response, RouteError> {
     allow(&method, "PUT")?;
     let Some(control) = &app.set_log_level else {
         return Err(RouteError::LogLevelFixed);
@@ -44,9 +40,7 @@ pub(crate) async fn log_level(
 /// Extracts the level name from the JSON body. A missing field yields an empty name, as in etcd.
 fn level_name(document: &[u8]) -> Option<String> {
     let document: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(document).ok()?;
-    let found = document
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case("level"));
+    let found = document.iter().find(|(name, _)| name.eq_ignore_ascii_case("level"));
     match found {
         None => Some(String::new()),
         Some((_, value)) => value.as_str().map(str::to_owned),

@@ -47,17 +47,9 @@ fn server(app: &App, page: &mut Page) {
     let leads = u64::from(status.role == Role::Leader);
     let has_leader = u64::from(status.leader != 0);
     page.gauge("etcd_server_has_leader", "Whether a leader exists.", has_leader);
-    page.gauge(
-        "etcd_server_is_leader",
-        "Whether this member is the leader.",
-        leads,
-    );
+    page.gauge("etcd_server_is_leader", "Whether this member is the leader.", leads);
     let changes = Metrics::get(&counters.leader_changes);
-    page.counter(
-        "etcd_server_leader_changes_seen_total",
-        "Leader changes seen.",
-        changes,
-    );
+    page.counter("etcd_server_leader_changes_seen_total", "Leader changes seen.", changes);
     page.gauge(
         "etcd_server_proposals_committed_total",
         "The last committed log entry.",
@@ -112,22 +104,14 @@ fn health(app: &App, page: &mut Page) {
         page.sample(name, &[("reason", reason)], get(count));
     }
     let written = app.handle.metrics.bytes_written();
-    page.gauge(
-        "etcd_disk_wal_write_bytes_total",
-        "Bytes written to the log.",
-        written,
-    );
+    page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", written);
     let write = seconds(counters.write_ms(app.handle.clock.now()).saturating_mul(1_000));
     page.gauge(
         "berth_log_write_seconds",
         "Duration of the WAL write in progress.",
         write,
     );
-    page.certificate_ends(
-        app.certificates
-            .iter()
-            .map(|expiry| (expiry.port(), expiry.seconds())),
-    );
+    page.certificate_ends(app.certificates.iter().map(|expiry| (expiry.port(), expiry.seconds())));
     let has_space = u64::from(app.handle.has_disk_space());
     page.gauge(
         "berth_disk_has_room",
@@ -146,11 +130,7 @@ fn health(app: &App, page: &mut Page) {
         page.counter(&format!("berth_{name}"), help, value);
     }
     let took = seconds(get(&counters.snapshots_us));
-    page.counter(
-        "berth_images_seconds_total",
-        "Total time spent saving snapshots.",
-        took,
-    );
+    page.counter("berth_images_seconds_total", "Total time spent saving snapshots.", took);
 }
 
 /// A per-peer counter: name, help text, label name and getter.
@@ -247,11 +227,7 @@ fn store(app: &App, page: &mut Page) {
 }
 
 fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
-    page.counter(
-        "process_cpu_seconds_total",
-        "Total CPU time.",
-        process.cpu_seconds,
-    );
+    page.counter("process_cpu_seconds_total", "Total CPU time.", process.cpu_seconds);
     let started = app.started.unix_timestamp_nanos() / 1_000_000;
     page.gauge(
         "process_start_time_seconds",
@@ -260,11 +236,7 @@ fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
     );
     for (name, help, value) in [
         ("resident_memory_bytes", "Memory in use.", process.resident_bytes),
-        (
-            "virtual_memory_bytes",
-            "Address space in use.",
-            process.virtual_bytes,
-        ),
+        ("virtual_memory_bytes", "Address space in use.", process.virtual_bytes),
         ("open_fds", "Open file descriptors.", process.open_descriptors),
         (
             "max_fds",
@@ -284,16 +256,8 @@ fn berth_state(app: &App, page: &mut Page) {
     for (name, help, value) in [
         ("raft_is_leader", "Whether this member is the leader.", leads),
         ("raft_term", "The current term.", status.term),
-        (
-            "raft_applied_index",
-            "The last applied log entry.",
-            status.applied,
-        ),
-        (
-            "raft_commit_index",
-            "The last committed log entry.",
-            status.commit,
-        ),
+        ("raft_applied_index", "The last applied log entry.", status.applied),
+        ("raft_commit_index", "The last committed log entry.", status.commit),
         ("raft_last_index", "The last log entry.", status.last),
         ("store_index", "The index of the last change.", view.index()),
         (
@@ -341,11 +305,7 @@ fn peer_connectivity(app: &App, page: &mut Page) {
     let name = "berth_peer_round_trip_seconds";
     page.head("gauge", name, "Latest round-trip time to a peer.");
     for (id, link) in links.iter() {
-        page.sample(
-            name,
-            &[("to", &format!("{id:x}"))],
-            link.stats().current / 1_000.0,
-        );
+        page.sample(name, &[("to", &format!("{id:x}"))], link.stats().current / 1_000.0);
     }
     let name = "berth_peer_dropped_total";
     page.head("counter", name, "Messages to a member that were dropped.");
@@ -361,11 +321,7 @@ fn berth_traffic(app: &App, page: &mut Page) {
     let get = Metrics::get;
     for (name, help, value) in [
         ("store_gets_total", "Successful reads.", get(&counters.gets)),
-        (
-            "store_failed_gets_total",
-            "Failed reads.",
-            get(&counters.failed_gets),
-        ),
+        ("store_failed_gets_total", "Failed reads.", get(&counters.failed_gets)),
         ("store_writes_total", "Writes accepted.", get(&counters.writes)),
         (
             "store_refused_writes_total",
@@ -379,11 +335,7 @@ fn berth_traffic(app: &App, page: &mut Page) {
             get(&counters.entries),
         ),
         ("log_fsyncs_total", "WAL fsyncs.", disk.fsyncs()),
-        (
-            "log_bytes_total",
-            "Bytes written to the log.",
-            disk.bytes_written(),
-        ),
+        ("log_bytes_total", "Bytes written to the log.", disk.bytes_written()),
         (
             "http_cut_connections_total",
             "Connections closed for being slow or to reclaim memory.",
@@ -419,11 +371,7 @@ fn berth_traffic(app: &App, page: &mut Page) {
             app.handle.shared.budget.shares.keys,
         ),
         ("store_watchers", "Open watches.", get(&counters.watchers)),
-        (
-            "http_connections",
-            "Open connections.",
-            get(&counters.connections),
-        ),
+        ("http_connections", "Open connections.", get(&counters.connections)),
         (
             "http_waiting_bytes",
             "Bytes of responses and events buffered for slow readers.",

@@ -42,11 +42,7 @@ fn keyspace(app: &App, page: &mut Page) {
             "The oldest revision.",
             keyspace.compacted().cast_unsigned(),
         ),
-        (
-            "debugging_mvcc_watcher_total",
-            "Open v3 watches.",
-            watchers as u64,
-        ),
+        ("debugging_mvcc_watcher_total", "Open v3 watches.", watchers as u64),
         (
             "debugging_mvcc_slow_watcher_total",
             "Watches catching up from history.",
@@ -69,11 +65,7 @@ fn keyspace(app: &App, page: &mut Page) {
             "Transactions applied, including single puts and deletes.",
             counts.txns,
         ),
-        (
-            "debugging_lease_granted_total",
-            "Leases granted.",
-            keyspace.grants(),
-        ),
+        ("debugging_lease_granted_total", "Leases granted.", keyspace.grants()),
         (
             "debugging_server_lease_expired_total",
             "Expired leases.",
@@ -88,16 +80,8 @@ fn traffic(app: &App, page: &mut Page) {
     let counts = &app.handle.shared.v3.counts;
     for (name, help, count) in [
         ("mvcc_range_total", "Ranges read.", &counts.ranges),
-        (
-            "debugging_mvcc_events_total",
-            "Events sent to watches.",
-            &counts.events,
-        ),
-        (
-            "debugging_lease_renewed_total",
-            "Lease renewals.",
-            &counts.renewals,
-        ),
+        ("debugging_mvcc_events_total", "Events sent to watches.", &counts.events),
+        ("debugging_lease_renewed_total", "Lease renewals.", &counts.renewals),
         (
             "network_client_grpc_received_bytes_total",
             "Bytes of v3 requests.",
@@ -136,11 +120,7 @@ fn calls(app: &App, page: &mut Page) {
     for counts in called() {
         let by_code = CODES.into_iter().zip(counts.handled.iter().map(Metrics::get));
         for (code, count) in by_code.filter(|(code, count)| *count > 0 || *code == "OK") {
-            page.sample(
-                name,
-                &[&[("grpc_code", code)], &labels(counts)[..]].concat(),
-                count,
-            );
+            page.sample(name, &[&[("grpc_code", code)], &labels(counts)[..]].concat(), count);
         }
     }
 }

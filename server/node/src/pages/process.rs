@@ -70,9 +70,6 @@ mod tests {
         let process = ProcessStats::read();
         assert!(process.resident_bytes > 1 << 20 && process.virtual_bytes >= process.resident_bytes);
         assert!(process.open_descriptors >= 3 && process.max_descriptors >= process.open_descriptors);
-        assert!(
-            process.cpu_seconds > 0.0 && process.cpu_seconds < 1e6,
-            "{process:?}"
-        );
+        assert!(process.cpu_seconds > 0.0 && process.cpu_seconds < 1e6, "{process:?}");
     }
 }

@@ -77,11 +77,7 @@ pub(crate) async fn redirect_trailing_slash(method: Method, uri: Uri) -> Respons
 }
 
 /// Serves a static asset.
-pub(crate) async fn file(
-    Path(name): Path<String>,
-    method: Method,
-    headers: HeaderMap,
-) -> Result<Response, RouteError> {
+pub(crate) async fn file(Path(name): Path<String>, method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
         return Ok(error::page_not_found().await);
     };
@@ -92,11 +88,7 @@ pub(crate) async fn file(
 impl File {
     /// An ETag derived from the content.
     fn etag(&self) -> String {
-        format!(
-            "\"{:08x}-{:x}\"",
-            crc32c::crc32c(self.text.as_bytes()),
-            self.text.len()
-        )
+        format!("\"{:08x}-{:x}\"", crc32c::crc32c(self.text.as_bytes()), self.text.len())
     }
 
     /// Responds with the asset or 304. Browsers always revalidate, so they never mix asset versions after an upgrade.
@@ -106,18 +98,14 @@ impl File {
         let mut cached_tags = cached_tags
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
-        let is_cached =
-            cached_tags.any(|one| matches!(one.trim(), "*") || one.trim().trim_start_matches("W/") == tag);
+        let is_cached = cached_tags.any(|one| matches!(one.trim(), "*") || one.trim().trim_start_matches("W/") == tag);
         let fixed = [
             (header::CONTENT_TYPE, self.kind),
             (header::CACHE_CONTROL, "no-cache"),
             (header::CONTENT_SECURITY_POLICY, POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "no-referrer"),
-            (
-                HeaderName::from_static("cross-origin-resource-policy"),
-                "same-origin",
-            ),
+            (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
         ];
         let fixed = fixed.map(|(name, value)| (name, HeaderValue::from_static(value)));
         let tag = [(header::ETAG, tag)];
@@ -177,11 +165,7 @@ mod tests {
             "localStorage",
         ];
         for file in scripts() {
-            assert!(
-                file.text.starts_with("// "),
-                "{} has no header comment",
-                file.name
-            );
+            assert!(file.text.starts_with("// "), "{} has no header comment", file.name);
             for api in forbidden {
                 assert!(!file.text.contains(api), "{}: {api}", file.name);
             }

@@ -167,14 +167,10 @@ impl Cluster {
     /// The claimant, if `info` describes a cluster that has a leader and lists this member's peer URL.
     fn claimant(&self, info: ClusterInfo) -> Option<Claimant> {
         let is_own = |urls: &[String]| urls.iter().any(|url| self.local_member.peer_urls.contains(url));
-        let (own, others): (Vec<_>, Vec<_>) = info
-            .members
-            .into_iter()
-            .partition(|member| is_own(&member.peer_urls));
+        let (own, others): (Vec<_>, Vec<_>) = info.members.into_iter().partition(|member| is_own(&member.peer_urls));
         let claimed_id = own.first().filter(|_| info.led)?.id;
         let contact = others.into_iter().find(|member| !member.client_urls.is_empty());
-        let (name, client_urls) =
-            contact.map_or_else(Default::default, |member| (member.name, member.client_urls));
+        let (name, client_urls) = contact.map_or_else(Default::default, |member| (member.name, member.client_urls));
         Some(Claimant {
             cluster: info.cluster,
             name,

@@ -71,11 +71,7 @@ pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Res
 /// dial the other, and without the leader this member cannot learn the new address from the log.
 pub(super) async fn discover_peer_urls(cluster: Arc<Cluster>, id: u64) {
     let (known, mut found) = (cluster.direct_peer_urls(id), Vec::new());
-    for link in cluster
-        .links()
-        .values()
-        .filter(|link| link.id != id && link.is_up())
-    {
+    for link in cluster.links().values().filter(|link| link.id != id && link.is_up()) {
         if let Some(url) = cluster.peer_urls(link.id).first()
             && let Ok(info) = fetch_cluster_info(url, cluster.tls.as_ref()).await
             && info.cluster == cluster.identity.cluster

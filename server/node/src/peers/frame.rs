@@ -133,10 +133,7 @@ fn checksum(kind: u8, payload: &[u8]) -> u32 {
 }
 
 /// Reads the next frame into `payload`. Not cancel safe: after cancellation, the stream must not be read again.
-pub(crate) async fn read(
-    from: &mut (impl AsyncRead + Unpin),
-    payload: &mut Vec<u8>,
-) -> Result<FrameKind, FrameError> {
+pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), payload: &mut Vec<u8>) -> Result<FrameKind, FrameError> {
     read_filtered(from, payload, |_| true).await
 }
 
@@ -315,10 +312,7 @@ mod tests {
             for at in [0, 4, 8, bytes.len() - 1] {
                 let mut damaged = bytes.clone();
                 damaged[at] ^= 0x40;
-                assert!(
-                    read_back(&damaged).is_err(),
-                    "{kind:?} with a flipped bit at {at}"
-                );
+                assert!(read_back(&damaged).is_err(), "{kind:?} with a flipped bit at {at}");
             }
             assert!(read_back(&bytes[..bytes.len() - 1]).is_err());
         }

@@ -5,8 +5,7 @@ use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
 use crate::peers::cluster_info::{ClusterInfo, ClusterInfoRequest};
 use crate::peers::frame::{
-    self, Accept, FrameError, FrameKind, HEADER_BYTES, Hello, MemberAttributes, Refuse, RejectReason,
-    StreamKind,
+    self, Accept, FrameError, FrameKind, HEADER_BYTES, Hello, MemberAttributes, Refuse, RejectReason, StreamKind,
 };
 use berth_replica::decode_message;
 use std::io;

@@ -68,12 +68,8 @@ pub(crate) async fn serve(
     let mut tokens = line.split([' ', '?']);
     let (status, body) = match (tokens.next(), tokens.next()) {
         (Some("GET"), Some("/members")) => {
-            let members: Vec<MemberDocument> =
-                cluster.members().into_iter().map(MemberDocument::from).collect();
-            (
-                "200 OK",
-                serde_json::to_string(&members).unwrap_or_default() + "\n",
-            )
+            let members: Vec<MemberDocument> = cluster.members().into_iter().map(MemberDocument::from).collect();
+            ("200 OK", serde_json::to_string(&members).unwrap_or_default() + "\n")
         }
         (Some("GET"), Some("/version")) => ("200 OK", version::document()),
         _ => ("501 Not Implemented", WRONG_PORT_BODY.to_owned()),

@@ -33,10 +33,7 @@ impl Inbox {
     pub(crate) fn push(&self, input: Input, permit: Option<OwnedSemaphorePermit>) {
         let mut queue = locked(&self.queue);
         let first = queue.is_empty();
-        queue.push_back(QueuedInput {
-            input,
-            _permit: permit,
-        });
+        queue.push_back(QueuedInput { input, _permit: permit });
         drop(queue);
         if first {
             // If the queue is full the loop is already awake, and a stopped loop needs no wakeup.

@@ -179,10 +179,7 @@ pub(crate) async fn read_frame(
 }
 
 /// Writes a response with a timeout.
-pub(crate) async fn write_response(
-    socket: &mut (impl AsyncWrite + Unpin),
-    bytes: &[u8],
-) -> Result<(), InboundError> {
+pub(crate) async fn write_response(socket: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), InboundError> {
     match timeout(WRITE_TIMEOUT, wire::send(socket, bytes)).await {
         Ok(written) => Ok(written?),
         Err(_) => Err(InboundError::Timeout),
@@ -190,16 +187,11 @@ pub(crate) async fn write_response(
 }
 
 /// Reads the hello frame. Returns `None` after serving a cluster info or HTTP request instead.
-async fn read_hello(
-    socket: TcpStream,
-    port: &PeerServer,
-) -> Result<Option<(PeerStream, Hello)>, InboundError> {
+async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(PeerStream, Hello)>, InboundError> {
     let mut socket = PeerStream::accept(socket, port.tls.as_ref()).await?;
     let mut payload = Vec::new();
     let first = timeout(HANDSHAKE_TIMEOUT, frame::read_first(&mut socket, &mut payload)).await;
-    let first = first.map_or(Err(InboundError::Timeout), |read| {
-        read.map_err(InboundError::from)
-    });
+    let first = first.map_or(Err(InboundError::Timeout), |read| read.map_err(InboundError::from));
     if let Some((access, host)) = port.access.as_ref().zip(socket.common_name())
         && access.is_removed(&host)
     {
@@ -217,19 +209,13 @@ async fn read_hello(
         }
         Ok(FrameKind::Question) => cluster_info::serve(&mut socket, &port.cluster, &payload).await?,
         Ok(other) => return Err(FrameError::Unexpected(other).into()),
-        Err(InboundError::Frame(FrameError::Http)) => {
-            http::serve(&mut socket, &port.cluster, payload).await?
-        }
+        Err(InboundError::Frame(FrameError::Http)) => http::serve(&mut socket, &port.cluster, payload).await?,
         Err(error) => return Err(error),
     }
     Ok(None)
 }
 
-async fn connection(
-    socket: TcpStream,
-    port: &PeerServer,
-    probation: PendingAuth,
-) -> Result<(), InboundError> {
+async fn connection(socket: TcpStream, port: &PeerServer, probation: PendingAuth) -> Result<(), InboundError> {
     let Some((socket, hello)) = probation
         .run(read_hello(socket, port))
         .await
@@ -321,12 +307,7 @@ pub(crate) fn message(cluster: &Cluster, from: u64, payload: &[u8]) -> Result<Me
 }
 
 /// Receives messages until the connection closes.
-async fn receive(
-    socket: PeerStream,
-    port: &PeerServer,
-    from: u64,
-    quota: &Arc<Semaphore>,
-) -> Result<(), InboundError> {
+async fn receive(socket: PeerStream, port: &PeerServer, from: u64, quota: &Arc<Semaphore>) -> Result<(), InboundError> {
     let mut socket = BufReader::new(socket);
     let cluster = &port.cluster;
     let _open = cluster.inbound.register(from);

@@ -85,10 +85,7 @@ mod tests {
             );
         }
         // A ping as sent by older versions.
-        assert_eq!(
-            LogSpace::from_ping(&1_234_567_u64.to_be_bytes()),
-            LogSpace::Available
-        );
+        assert_eq!(LogSpace::from_ping(&1_234_567_u64.to_be_bytes()), LogSpace::Available);
         assert_eq!(AtomicLogSpace::default().get(), LogSpace::Unknown);
     }
 }

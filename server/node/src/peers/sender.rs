@@ -83,12 +83,7 @@ impl LinkError {
 }
 
 /// Sends queued messages until the queue is closed. Messages queued while disconnected are dropped.
-pub(crate) async fn run(
-    cluster: Arc<Cluster>,
-    link: Arc<Link>,
-    stream: StreamKind,
-    mut outbox_rx: OutboxReceiver,
-) {
+pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKind, mut outbox_rx: OutboxReceiver) {
     let mut backoff = INITIAL_BACKOFF;
     // The last connection was closed by the other host.
     let mut closed_by_peer = false;
@@ -182,18 +177,13 @@ fn jittered(backoff: Duration) -> Duration {
 }
 
 /// Tries a member's URLs in order until a handshake succeeds. Reports `ECONNREFUSED` only if every URL was refused.
-pub(crate) async fn connect(
-    cluster: &Arc<Cluster>,
-    link: &Link,
-    stream: StreamKind,
-) -> Result<PeerStream, LinkError> {
+pub(crate) async fn connect(cluster: &Arc<Cluster>, link: &Link, stream: StreamKind) -> Result<PeerStream, LinkError> {
     let mut failure = LinkError::NoUrl;
     for url in cluster.peer_urls(link.id) {
         match PeerStream::connect(&url, cluster.tls.as_ref()).await {
             Err(error) if error.is_connection_refused() && !matches!(failure, LinkError::NoUrl) => {}
             Err(error) => failure = error,
-            Ok(socket) => match timeout(HANDSHAKE_TIMEOUT, handshake(socket, cluster, link.id, stream)).await
-            {
+            Ok(socket) => match timeout(HANDSHAKE_TIMEOUT, handshake(socket, cluster, link.id, stream)).await {
                 Err(_) => failure = LinkError::Timeout,
                 Ok(Err(error)) => failure = error,
                 Ok(Ok(socket)) => return Ok(socket),
@@ -225,9 +215,8 @@ async fn handshake(
         return Err(LinkError::RejectedLocally(RejectReason::Version));
     }
     let cluster = Arc::clone(cluster);
-    let registered = tokio::task::spawn_blocking(move || {
-        cluster.register_peer(id, accept.birth, accept.version, accept.about)
-    });
+    let registered =
+        tokio::task::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.version, accept.about));
     // First contact writes to disk. A cancelled task means that the process is shutting down.
     registered
         .await

@@ -36,13 +36,7 @@ impl Drop for SnapshotInFlight<'_> {
 }
 
 /// Sends a snapshot and reports the result to the event loop.
-pub(crate) async fn send(
-    cluster: Arc<Cluster>,
-    link: Arc<Link>,
-    message: Message,
-    index: u64,
-    store: Box<Store>,
-) {
+pub(crate) async fn send(cluster: Arc<Cluster>, link: Arc<Link>, message: Message, index: u64, store: Box<Store>) {
     let to = link.id;
     let sent = transfer(&cluster, &link, &message, &store).await;
     match &sent {
@@ -57,12 +51,7 @@ pub(crate) async fn send(
     cluster.inbox.push(sent, None);
 }
 
-async fn transfer(
-    cluster: &Arc<Cluster>,
-    link: &Link,
-    message: &Message,
-    store: &Store,
-) -> Result<u64, LinkError> {
+async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store: &Store) -> Result<u64, LinkError> {
     if link.sending_snapshot.swap(true, Ordering::AcqRel) {
         return Err(LinkError::Busy);
     }
@@ -155,10 +144,7 @@ pub(crate) async fn receive(
 }
 
 /// Restores a store from the incoming chunks. The inner error is the reason to send to the peer.
-async fn receive_chunks(
-    socket: &mut PeerStream,
-    bytes: &mut Vec<u8>,
-) -> Result<Result<Store, String>, InboundError> {
+async fn receive_chunks(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<Result<Store, String>, InboundError> {
     let mut restorer = Restorer::new();
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
     loop {

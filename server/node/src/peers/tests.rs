@@ -27,10 +27,7 @@ fn member(id: u64, name: &str, clients: &[&str]) -> Member {
 
 fn cluster(dir: &TempDir) -> Arc<Cluster> {
     let new_member = NewMember {
-        identity: Some(Identity {
-            member: 1,
-            cluster: 7,
-        }),
+        identity: Some(Identity { member: 1, cluster: 7 }),
         initial_members: vec![member(1, "a", &[]), member(2, "b", &[]), member(3, "c", &[])],
         ..NewMember::default()
     };
@@ -50,9 +47,7 @@ fn cluster(dir: &TempDir) -> Arc<Cluster> {
         Clock::new(),
         timeouts,
     );
-    cluster
-        .membership
-        .store(Arc::new(Membership::bootstrap(&[1, 2, 3])));
+    cluster.membership.store(Arc::new(Membership::bootstrap(&[1, 2, 3])));
     Arc::new(cluster)
 }
 
@@ -80,14 +75,8 @@ fn handshake_rejects_mismatches_and_replaced_data_dir() {
     assert_eq!(validate(|hello| hello.cluster = 8), Err(RejectReason::Cluster));
     assert_eq!(validate(|hello| hello.to = 3), Err(RejectReason::Address));
     assert_eq!(validate(|hello| hello.from = 1), Err(RejectReason::Address));
-    assert_eq!(
-        validate(|hello| hello.versions = (90, 99)),
-        Err(RejectReason::Version)
-    );
-    assert_eq!(
-        validate(|hello| hello.protocol.clear()),
-        Err(RejectReason::Version)
-    );
+    assert_eq!(validate(|hello| hello.versions = (90, 99)), Err(RejectReason::Version));
+    assert_eq!(validate(|hello| hello.protocol.clear()), Err(RejectReason::Version));
     assert_eq!(validate(|_| ()), Ok(4));
     assert_eq!(validate(|hello| hello.birth = 6), Err(RejectReason::OtherData));
     assert_eq!(validate(|_| ()), Ok(4));
@@ -136,11 +125,7 @@ fn self_reported_attributes_are_published() {
     cluster.validate_hello(hello(|_| ())).expect("handshake accepted");
     let listed = cluster.members_for_clients().into_iter();
     let urls: Vec<usize> = listed.map(|member| member.client_urls.len()).collect();
-    assert_eq!(
-        urls,
-        [1, 1, 0],
-        "client URLs are listed before they are published"
-    );
+    assert_eq!(urls, [1, 1, 0], "client URLs are listed before they are published");
     let mut membership = Membership::bootstrap(&[1, 2, 3]);
     for id in [1, 2] {
         let next = cluster.unpublished().expect("not published");
@@ -172,10 +157,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
         let both = [moved[0].clone(), before.peer_urls[0].clone()];
         let wanted = if moves { &both[..] } else { &before.peer_urls };
         assert_eq!(cluster.peer_urls(2), wanted);
-        assert_eq!(
-            cluster.unpublished().is_some_and(|next| next.peer_urls == moved),
-            moves
-        );
+        assert_eq!(cluster.unpublished().is_some_and(|next| next.peer_urls == moved), moves);
         // Another member's address is not reassigned until that member reports its new one.
         let other = Member {
             peer_urls: moved.to_vec(),

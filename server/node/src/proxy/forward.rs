@@ -41,10 +41,7 @@ fn body_error_response(error: &FormError) -> Response<Body> {
     match error {
         FormError::TooLarge => message(StatusCode::PAYLOAD_TOO_LARGE, "proxy: request body too large"),
         FormError::Truncated => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
-        FormError::Stalled => message(
-            StatusCode::REQUEST_TIMEOUT,
-            "proxy: timed out reading the request body",
-        ),
+        FormError::Stalled => message(StatusCode::REQUEST_TIMEOUT, "proxy: timed out reading the request body"),
         FormError::Overloaded => message(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests"),
     }
 }
@@ -243,11 +240,7 @@ fn forwarded_for(headers: &mut HeaderMap, client: SocketAddr) {
         .filter_map(|value| value.to_str().ok())
         .collect();
     let own = client.ip().to_string();
-    let all = before
-        .into_iter()
-        .chain([own.as_str()])
-        .collect::<Vec<_>>()
-        .join(", ");
+    let all = before.into_iter().chain([own.as_str()]).collect::<Vec<_>>().join(", ");
     if let Ok(value) = HeaderValue::from_str(&all) {
         headers.insert(FORWARDED_FOR, value);
     }

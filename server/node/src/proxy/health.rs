@@ -86,10 +86,11 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Body for EjectableBody
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Pending => self.ejected.as_mut().poll(context).map(|()| {
-                self.has_started
-                    .then(|| Err(io::ErrorKind::ConnectionAborted.into()))
-            }),
+            Poll::Pending => self
+                .ejected
+                .as_mut()
+                .poll(context)
+                .map(|()| self.has_started.then(|| Err(io::ErrorKind::ConnectionAborted.into()))),
             Poll::Ready(frame) => {
                 self.has_started = true;
                 Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))

@@ -92,12 +92,7 @@ impl Members {
             ejected: watch::Sender::default(),
             peer_urls: Mutex::new(peer_urls),
             upstream: Arc::new(upstream),
-            peers: Arc::new(Upstream::new(
-                dial,
-                write,
-                read,
-                ClientTls::open(peer_client_tls)?,
-            )),
+            peers: Arc::new(Upstream::new(dial, write, read, ClientTls::open(peer_client_tls)?)),
             peer_tls,
             failure_wait: config.failure_wait,
             interval: config.refresh_interval,
@@ -121,8 +116,7 @@ impl Members {
         let now = Instant::now();
         let endpoints = self.lock();
         let ready = endpoints.iter().filter(|endpoint| {
-            endpoint.retry_at.is_none_or(|retry_at| retry_at <= now)
-                && !self.ejected.borrow().contains(&endpoint.url)
+            endpoint.retry_at.is_none_or(|retry_at| retry_at <= now) && !self.ejected.borrow().contains(&endpoint.url)
         });
         ready.map(|endpoint| endpoint.url.clone()).collect()
     }
@@ -161,10 +155,7 @@ impl Members {
         shuffle(&mut fresh);
         let mut endpoints = self.lock();
         let same = |known: &[Endpoint]| {
-            known.len() == fresh.len()
-                && known
-                    .iter()
-                    .all(|known| fresh.iter().any(|new| new.url == known.url))
+            known.len() == fresh.len() && known.iter().all(|known| fresh.iter().any(|new| new.url == known.url))
         };
         // If the set is unchanged, keep the order so that open connections are reused.
         if same(&endpoints) {
@@ -231,11 +222,7 @@ impl Members {
         if let Some((headers, members)) = other {
             return self.update_from_response(&headers, members);
         }
-        let peer_urls = self
-            .peer_urls
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let peer_urls = self.peer_urls.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for url in peer_urls {
             if let Ok(info) = fetch_cluster_info(&url, self.peer_tls.as_ref()).await {
                 let members = info.members.into_iter().map(|member| Member {
@@ -247,9 +234,7 @@ impl Members {
                 return self.update(members.collect());
             }
             // etcd members serve the list over HTTP on their peer port.
-            if let Ok(Some((_, members))) =
-                timeout(LIST_TIMEOUT, fetch_members(&self.peers, &url, "/members")).await
-            {
+            if let Ok(Some((_, members))) = timeout(LIST_TIMEOUT, fetch_members(&self.peers, &url, "/members")).await {
                 return self.update(members);
             }
         }
@@ -265,10 +250,7 @@ impl Members {
     /// Applies a member list and returns whether all members have client URLs. Members without one are not
     /// reachable yet.
     fn update(&self, members: Vec<Member>) -> Option<bool> {
-        let clients: Vec<String> = members
-            .iter()
-            .flat_map(|member| member.client_urls.clone())
-            .collect();
+        let clients: Vec<String> = members.iter().flat_map(|member| member.client_urls.clone()).collect();
         if clients.is_empty() {
             return None;
         }
@@ -302,10 +284,7 @@ impl Members {
 
 /// The initial client URLs and peer URLs, from the config, SRV records, the discovery URL or the state file.
 async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>), NodeError> {
-    let saved = config
-        .state_file
-        .as_ref()
-        .and_then(|file| std::fs::read(file).ok());
+    let saved = config.state_file.as_ref().and_then(|file| std::fs::read(file).ok());
     // An unreadable state file is ignored and rewritten later.
     let saved: SavedPeerUrls = saved
         .and_then(|saved| serde_json::from_slice(&saved).ok())
@@ -313,10 +292,7 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
     let has_saved = !saved.peer_urls.is_empty();
     let mut endpoints = config.endpoints.clone();
     let peer_urls_of = |members: &[InitialMember]| -> Vec<String> {
-        members
-            .iter()
-            .flat_map(|member| member.peer_urls.clone())
-            .collect()
+        members.iter().flat_map(|member| member.peer_urls.clone()).collect()
     };
     let mut peer_urls = peer_urls_of(&config.initial_cluster);
     if let Some(srv) = &config.discovery_srv {

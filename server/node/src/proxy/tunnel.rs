@@ -10,16 +10,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, Replayed<S>)> {
     let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
     while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
-        socket
-            .read_buf(&mut first)
-            .await
-            .ok()
-            .filter(|count| *count > 0)?;
+        socket.read_buf(&mut first).await.ok().filter(|count| *count > 0)?;
     }
-    Some((
-        first.starts_with(HTTP2_PREFACE),
-        Replayed::new(first.freeze(), socket),
-    ))
+    Some((first.starts_with(HTTP2_PREFACE), Replayed::new(first.freeze(), socket)))
 }
 
 /// Copies bytes between the client and a member until the connection closes.

@@ -58,12 +58,7 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    pub(super) fn new(
-        dial: Duration,
-        write: Option<Duration>,
-        read: Option<Duration>,
-        tls: ClientTls,
-    ) -> Upstream {
+    pub(super) fn new(dial: Duration, write: Option<Duration>, read: Option<Duration>, tls: ClientTls) -> Upstream {
         let write_ms = write.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         Upstream {
             idle: Mutex::default(),
@@ -144,8 +139,7 @@ impl Upstream {
             .title_case_headers(true)
             .handshake(TokioIo::new(socket))
             .await;
-        let (sender, connection) =
-            handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
+        let (sender, connection) = handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
         // The connection task exits once the sender and the last response are dropped.
         tokio::spawn(connection);
         Ok(sender)

@@ -135,10 +135,7 @@ impl Tls {
     /// Reloads the files if they changed. On failure, logs once and keeps the old config.
     fn reload_if_changed(&self) {
         let certificate = self.port.flag(Setting::Cert);
-        match self
-            .configs
-            .reload_if_changed(|| configs(self.port, &self.settings))
-        {
+        match self.configs.reload_if_changed(|| configs(self.port, &self.settings)) {
             None => {}
             Some(Ok(())) => tracing::info!(flag = certificate, "certificates reloaded"),
             Some(Err(error)) => tracing::error!(
@@ -200,8 +197,8 @@ impl Tls {
     ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let host = self.settings.peer_server_name.as_deref().unwrap_or(host);
         let plain = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(plain.to_owned())
-            .map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
+        let name =
+            ServerName::try_from(plain.to_owned()).map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
         let config = self.configs().await.client.clone();
         let connector = TlsConnector::from(config.ok_or(HandshakeError::NoPeerCa)?);
         match timeout(HANDSHAKE_TIMEOUT, connector.connect(name, socket)).await {
@@ -240,9 +237,7 @@ pub(crate) fn client_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -
 }
 
 /// The client's leaf certificate. Any certificate that is requested is also verified.
-fn client_certificate(
-    stream: &tokio_rustls::server::TlsStream<TcpStream>,
-) -> Option<&CertificateDer<'static>> {
+fn client_certificate(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }
 

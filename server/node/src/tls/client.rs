@@ -77,25 +77,15 @@ impl ClientTls {
         host: &str,
     ) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let plain = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(plain.to_owned())
-            .map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
+        let name =
+            ServerName::try_from(plain.to_owned()).map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
         if self.config.is_due() {
             let tls = Arc::clone(self);
             // A cancelled task means that the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
-        let config = self
-            .config
-            .get()
-            .as_ref()
-            .clone()
-            .ok_or(HandshakeError::NoSystemCas)?;
-        match timeout(
-            HANDSHAKE_TIMEOUT,
-            TlsConnector::from(config).connect(name, socket),
-        )
-        .await
-        {
+        let config = self.config.get().as_ref().clone().ok_or(HandshakeError::NoSystemCas)?;
+        match timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, socket)).await {
             Ok(Ok(stream)) => Ok(TlsStream::Client(stream)),
             Ok(Err(error)) => Err(HandshakeError::Handshake(error)),
             Err(_) => Err(HandshakeError::Timeout),

@@ -21,11 +21,7 @@ impl TlsSettings {
 }
 
 /// Loads all TLS files of a port that has a certificate.
-pub(crate) fn read(
-    port: Port,
-    settings: &TlsSettings,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Material, TlsError> {
+pub(crate) fn read(port: Port, settings: &TlsSettings, provider: &Arc<CryptoProvider>) -> Result<Material, TlsError> {
     let (Some(cert), Some(key)) = (&settings.cert, &settings.key) else {
         return Err(TlsError::NoCertificate {
             flag: port.flag(Setting::Cert),
@@ -38,10 +34,7 @@ pub(crate) fn read(
         Some(path) => Some(load_trusted_cas(port, path, settings.crl.as_deref(), provider)?),
         None => None,
     };
-    Ok(Material {
-        identity,
-        trusted_cas,
-    })
+    Ok(Material { identity, trusted_cas })
 }
 
 /// Loads a certificate and its key. Each path is paired with its flag, for error messages.
@@ -70,17 +63,13 @@ fn load_trusted_cas(
     let pem = Pem::read(path).map_err(with_flag)?;
     let certificates = pem.certificates().map_err(with_flag)?;
     let trusted = TrustedCas::new(certificates, Arc::clone(provider));
-    let trusted = trusted
-        .map_err(|source| pem.unusable(source))
-        .map_err(with_flag)?;
+    let trusted = trusted.map_err(|source| pem.unusable(source)).map_err(with_flag)?;
     let Some(path) = crl else {
         return Ok(Arc::new(trusted));
     };
     let with_flag = |error: FileError| error.named(port.flag(Setting::Crl));
     let pem = Pem::read(path).map_err(with_flag)?;
     let trusted = trusted.with_crls(pem.revoked().map_err(with_flag)?);
-    let trusted = trusted
-        .map_err(|source| pem.unusable(source))
-        .map_err(with_flag)?;
+    let trusted = trusted.map_err(|source| pem.unusable(source)).map_err(with_flag)?;
     Ok(Arc::new(trusted))
 }

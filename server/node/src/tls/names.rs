@@ -24,8 +24,7 @@ pub(crate) async fn covers_address(certificate: &CertificateDer<'_>, address: Ip
     if (dns.is_empty() && addresses.is_empty()) || addresses.contains(&address) {
         return true;
     }
-    let (wildcards, names): (Vec<String>, Vec<String>) =
-        dns.into_iter().partition(|name| name.starts_with('*'));
+    let (wildcards, names): (Vec<String>, Vec<String>) = dns.into_iter().partition(|name| name.starts_with('*'));
     let found = async {
         for name in names.iter().take(MAX_LOOKUPS) {
             let mut hosts = match tokio::net::lookup_host((name.as_str(), 0)).await {

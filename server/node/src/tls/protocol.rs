@@ -3,9 +3,7 @@
 use crate::tls::TlsError;
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
-use rustls::{
-    CipherSuite, ProtocolVersion, SignatureAlgorithm, SupportedCipherSuite, SupportedProtocolVersion,
-};
+use rustls::{CipherSuite, ProtocolVersion, SignatureAlgorithm, SupportedCipherSuite, SupportedProtocolVersion};
 
 const SUITES_FLAG: &str = "--cipher-suites";
 const MIN_VERSION_FLAG: &str = "--tls-min-version";
@@ -132,9 +130,8 @@ impl TlsProtocol {
             .iter()
             .any(|suite| is_tls13(suite) && self.suites.contains(&suite.suite()));
         provider.cipher_suites.retain(|suite| {
-            let wanted = self.suites.is_empty()
-                || self.suites.contains(&suite.suite())
-                || is_tls13(suite) && !lists_tls13;
+            let wanted =
+                self.suites.is_empty() || self.suites.contains(&suite.suite()) || is_tls13(suite) && !lists_tls13;
             wanted && self.allows_version(suite.version().version)
         });
         provider
@@ -151,10 +148,7 @@ impl TlsProtocol {
     /// Rejects a key type that no enabled suite supports, since every handshake would fail.
     pub(super) fn check_key(&self, flag: &'static str, key: SignatureAlgorithm) -> Result<(), TlsError> {
         let suites = self.provider().cipher_suites;
-        if suites
-            .iter()
-            .any(|suite| suite.usable_for_signature_algorithm(key))
-        {
+        if suites.iter().any(|suite| suite.usable_for_signature_algorithm(key)) {
             return Ok(());
         }
         Err(TlsError::NoSuiteForKey {

@@ -87,10 +87,7 @@ fn invalid_file_errors_name_the_flag() {
     let (_, cert, key) = certificate("m", &["127.0.0.1"]);
     let (cert, key) = (write("cert", cert.as_bytes()), write("key", key.as_bytes()));
     let other = write("other", certificate("o", &[]).2.as_bytes());
-    let malformed = write(
-        "odd",
-        b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
-    );
+    let malformed = write("odd", b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
     let settings = |cert: &Path, key: &Path, ca: Option<&Path>, crl: Option<&Path>| TlsSettings {
         cert: Some(cert.to_owned()),
         key: Some(key.to_owned()),
@@ -111,10 +108,7 @@ fn invalid_file_errors_name_the_flag() {
         (settings(&cert, &other, None, None), "--key-file"),
         (settings(&malformed, &key, None, None), "--cert-file"),
         (settings(&cert, &key, Some(&malformed), None), "--trusted-ca-file"),
-        (
-            settings(&cert, &key, Some(&cert), Some(&cert)),
-            "--client-crl-file",
-        ),
+        (settings(&cert, &key, Some(&cert), Some(&cert)), "--client-crl-file"),
         (
             settings(&cert, &key, Some(&cert), Some(&write("der", &[0x30, 3, 1, 2, 3]))),
             "--client-crl-file",

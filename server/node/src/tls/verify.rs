@@ -6,9 +6,7 @@ use berth_tls::{CaClientVerifier, CaServerVerifier, InsecureVerifier, common_nam
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
-};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
 
@@ -58,14 +56,8 @@ struct ClientVerifier {
 }
 
 /// A port's client certificate verifier; `None` if client certificates are not required.
-pub(crate) fn client_verifier(
-    settings: &TlsSettings,
-    material: &Material,
-) -> Option<Arc<dyn ClientCertVerifier>> {
-    let trusted_cas = material
-        .trusted_cas
-        .as_ref()
-        .filter(|_| settings.require_client_cert)?;
+pub(crate) fn client_verifier(settings: &TlsSettings, material: &Material) -> Option<Arc<dyn ClientCertVerifier>> {
+    let trusted_cas = material.trusted_cas.as_ref().filter(|_| settings.require_client_cert)?;
     Some(Arc::new(ClientVerifier {
         inner: CaClientVerifier::new(Arc::clone(trusted_cas)),
         allowed: AllowedNames::of(settings),
@@ -145,9 +137,9 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.inner
-                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        let verified = self
+            .inner
+            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.allowed.check(end_entity)?;
         Ok(verified)
     }

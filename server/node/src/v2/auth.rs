@@ -9,9 +9,7 @@ mod documents;
 #[cfg(test)]
 mod tests;
 
-use crate::api::auth::{
-    Principal, RequestCredentials, WatchGuard, by_certificate, is_host, principal, unauthorized,
-};
+use crate::api::auth::{Principal, RequestCredentials, WatchGuard, by_certificate, is_host, principal, unauthorized};
 use crate::api::error::KeysError;
 use crate::api::{App, hosts_key};
 use crate::v2::keys_parse::KeysRequest;
@@ -90,9 +88,8 @@ pub(crate) async fn authorize_all(
     }
     let (published, principal) = principal(app, credentials).await?;
     let auth = published.view.auth();
-    let is_allowed = |(path, access, recursive): &(&[u8], Access, bool)| {
-        principal.is_allowed(auth, path, *access, *recursive)
-    };
+    let is_allowed =
+        |(path, access, recursive): &(&[u8], Access, bool)| principal.is_allowed(auth, path, *access, *recursive);
     if auth.is_enabled() && !accesses.iter().all(is_allowed) {
         return Err(unauthorized());
     }
@@ -140,9 +137,7 @@ pub(crate) fn is_root_only(method: &Method, path: &[u8]) -> bool {
 /// The access that a request needs, and whether it is recursive.
 fn required_access(request: &KeysRequest) -> (Access, bool) {
     match request {
-        KeysRequest::Get { recursive, .. } | KeysRequest::Watch { recursive, .. } => {
-            (Access::Read, *recursive)
-        }
+        KeysRequest::Get { recursive, .. } | KeysRequest::Watch { recursive, .. } => (Access::Read, *recursive),
         KeysRequest::Write {
             kind: Kind::Delete { recursive, .. },
             ..

@@ -112,11 +112,7 @@ pub(crate) async fn execute(
 ) -> Result<Success, KeysError> {
     let AuthorizedRequest { request, guard } = authorized;
     match request {
-        KeysRequest::Get {
-            key,
-            recursive,
-            quorum,
-        } => get(app, &state.account, &key, recursive, quorum).await,
+        KeysRequest::Get { key, recursive, quorum } => get(app, &state.account, &key, recursive, quorum).await,
         KeysRequest::Write { kind, brief } => write(app, &state.account, kind, brief).await,
         KeysRequest::Watch {
             key,
@@ -261,10 +257,7 @@ async fn long_listing(
 }
 
 async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Result<Success, KeysError> {
-    let reply = app
-        .handle
-        .propose_as(account.class(), kind, Permit::default())
-        .await?;
+    let reply = app.handle.propose_as(account.class(), kind, Permit::default()).await?;
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     // A client write produces exactly one event.

@@ -149,9 +149,7 @@ impl<'a> Parameters<'a> {
     }
 
     fn into_request(self, method: &Method, key: Key) -> KeysRequest {
-        let Parameters {
-            recursive, stream, ..
-        } = self;
+        let Parameters { recursive, stream, .. } = self;
         let brief = self.brief && (*method == Method::PUT || *method == Method::POST);
         match *method {
             Method::PUT => {

@@ -35,8 +35,6 @@ pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Res
             queue.release(entry).await?;
             Ok(text(String::new()))
         }
-        _ => Ok(text(
-            queue.holder().await?.map_or(String::new(), |entry| entry.value()),
-        )),
+        _ => Ok(text(queue.holder().await?.map_or(String::new(), |entry| entry.value()))),
     }
 }

@@ -81,11 +81,7 @@ pub(crate) async fn authorize(
 }
 
 /// Acquires the lock with the given value, which may be empty.
-pub(crate) async fn acquire(
-    queue: &Queue<'_>,
-    params: &Parameters,
-    value: Value,
-) -> Result<Response, LockError> {
+pub(crate) async fn acquire(queue: &Queue<'_>, params: &Parameters, value: Value) -> Result<Response, LockError> {
     let timeout = match params.get("timeout") {
         None | Some(b"") => None,
         Some(raw) => {
@@ -152,8 +148,7 @@ impl Parameters {
         let (head, body) = request.into_parts();
         let unreadable = |cause: &str| parameter_error(code::INVALID_FORM, cause);
         let has_form = (head.method == Method::PUT || head.method == Method::POST)
-            && form::is_form(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes))
-                .map_err(unreadable)?;
+            && form::is_form(head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes)).map_err(unreadable)?;
         let mut form = None;
         if has_form {
             let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, MAX_FORM_BYTES)).await;

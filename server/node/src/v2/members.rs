@@ -94,11 +94,8 @@ impl App {
     async fn update(&self, text: &str, request: Request) -> Result<Response, RouteError> {
         let id = id(text)?;
         let peer_urls = request::peer_urls(request).await?;
-        check_outcome(
-            self.handle.change(MembershipChange::Move { id, peer_urls }).await,
-            text,
-        )
-        .map(|()| self.no_content())
+        check_outcome(self.handle.change(MembershipChange::Move { id, peer_urls }).await, text)
+            .map(|()| self.no_content())
     }
 
     async fn transfer_leadership(&self, request: Request) -> Result<Response, RouteError> {
@@ -127,9 +124,7 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
         ChangeOutcome::Unknown => Err(RouteError::NoMember(text.to_owned())),
         ChangeOutcome::UrlTaken => Err(RouteError::PeerUrlExists),
         ChangeOutcome::IdTaken => Err(RouteError::MemberExists),
-        ChangeOutcome::Unsafe(reason) if reason == Handle::PLAIN_URL_ERROR => {
-            Err(RouteError::Conflict(reason))
-        }
+        ChangeOutcome::Unsafe(reason) if reason == Handle::PLAIN_URL_ERROR => Err(RouteError::Conflict(reason)),
         ChangeOutcome::Unsafe(reason) => {
             tracing::warn!(reason, "membership change rejected");
             Err(RouteError::Internal)
@@ -141,12 +136,7 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
 /// Lists members (GET) or adds one (POST).
 pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Response {
     let response = match *request.method() {
-        Method::GET => Ok(app.document(
-            StatusCode::OK,
-            &MembersBody {
-                members: app.members(),
-            },
-        )),
+        Method::GET => Ok(app.document(StatusCode::OK, &MembersBody { members: app.members() })),
         Method::POST => app.add(request).await,
         // DELETE and PUT require a member ID.
         Method::DELETE | Method::PUT => Err(RouteError::Method("")),
@@ -157,11 +147,7 @@ pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Re
 
 /// Handles `/v2/members/{id}`. GET supports only `leader`. PUT on `leader` transfers leadership, which is a
 /// Berth extension.
-pub(crate) async fn member(
-    State(app): State<Arc<App>>,
-    Path(rest): Path<String>,
-    request: Request,
-) -> Response {
+pub(crate) async fn member(State(app): State<Arc<App>>, Path(rest): Path<String>, request: Request) -> Response {
     let response = match (request.method(), rest.as_str()) {
         (&Method::GET, LEADER) => match app.leader() {
             Some(leader) => Ok(app.document(StatusCode::OK, &leader)),
@@ -178,10 +164,7 @@ pub(crate) async fn member(
 }
 
 /// `/berth/members`: the member list plus leader and learner status, which etcd's v2 list lacks.
-pub(crate) async fn member_roles(
-    State(app): State<Arc<App>>,
-    method: Method,
-) -> Result<Response, RouteError> {
+pub(crate) async fn member_roles(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
     allow(&method, "GET,HEAD")?;
     let leader = app.leader().map(|leader| leader.id);
     let membership = app.handle.cluster.membership();

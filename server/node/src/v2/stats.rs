@@ -97,11 +97,7 @@ impl From<PeerStats> for Follower {
                 current: stats.current,
                 average: stats.average,
                 standard_deviation: stats.deviation(),
-                minimum: if stats.samples == 0 {
-                    UNMEASURED
-                } else {
-                    stats.minimum
-                },
+                minimum: if stats.samples == 0 { UNMEASURED } else { stats.minimum },
                 maximum: stats.maximum,
             },
             counts: Counts {

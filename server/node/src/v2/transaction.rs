@@ -10,9 +10,7 @@ use crate::keys_render;
 use crate::v2::keys::{Success, read_body};
 use crate::v2::{auth, keys_parse, members};
 use axum::response::IntoResponse as _;
-use berth_store::{
-    Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code,
-};
+use berth_store::{Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code};
 use berth_wire::transaction::{self as wire, DeleteWrite, SetWrite, Write};
 use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
@@ -24,11 +22,7 @@ const MAX_PARTS: usize = 100;
 pub(crate) const PATH: &[u8] = b"/berth/transaction";
 
 /// Handles a request to [`PATH`].
-pub(crate) async fn respond(
-    app: &App,
-    state: &Arc<ConnectionState>,
-    request: Request<Incoming>,
-) -> ApiResponse {
+pub(crate) async fn respond(app: &App, state: &Arc<ConnectionState>, request: Request<Incoming>) -> ApiResponse {
     let acceptable = allow(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
     if let Err(error) = acceptable {
         let expects_continue = request.headers().contains_key(header::EXPECT);
@@ -90,10 +84,7 @@ async fn try_respond(
 /// The permissions that a transaction needs, as (path, access, recursive) per key.
 fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
     let conditions = transaction.conditions.iter().map(|condition| &condition.key);
-    let leases = transaction
-        .writes
-        .iter()
-        .filter_map(|kind| kind.put()?.lease.as_ref());
+    let leases = transaction.writes.iter().filter_map(|kind| kind.put()?.lease.as_ref());
     let read = conditions
         .chain(leases)
         .map(|key| (key.as_bytes(), Access::Read, false));
@@ -117,10 +108,7 @@ pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
         return Err(request_error(code::INVALID_FORM, "there is no write"));
     }
     Ok(Transaction {
-        conditions: conditions
-            .into_iter()
-            .map(requirement)
-            .collect::<Result<_, _>>()?,
+        conditions: conditions.into_iter().map(requirement).collect::<Result<_, _>>()?,
         writes: writes
             .into_iter()
             .map(|write| match write {
@@ -132,8 +120,7 @@ pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
 }
 
 fn requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
-    let invalid =
-        |reason: &str| request_error(code::INVALID_FIELD, format_args!("{}: {reason}", requested.key));
+    let invalid = |reason: &str| request_error(code::INVALID_FIELD, format_args!("{}: {reason}", requested.key));
     let compares = requested.prev_value.is_some() || requested.prev_index.is_some();
     match requested.prev_exist {
         None if !compares => return Err(invalid("a condition needs prevExist, prevValue or prevIndex")),
@@ -145,11 +132,7 @@ fn requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
     Ok(Requirement {
         key: key(&requested.key)?,
         exists: requested.prev_exist,
-        condition: condition(
-            &requested.key,
-            requested.prev_value.as_deref(),
-            requested.prev_index,
-        )?,
+        condition: condition(&requested.key, requested.prev_value.as_deref(), requested.prev_index)?,
     })
 }
 

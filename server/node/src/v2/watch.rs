@@ -43,9 +43,7 @@ pub(crate) async fn open(
             oldest,
             requested,
             index,
-        } => Err(KeysError::Store(StoreError::history_cleared(
-            oldest, requested, index,
-        ))),
+        } => Err(KeysError::Store(StoreError::history_cleared(oldest, requested, index))),
         WatchResponse::TooMany => Err(KeysError::TooManyWatches),
         WatchResponse::ShuttingDown => Err(KeysError::Rejected(crate::handle::AdmissionError::Stopped)),
     }

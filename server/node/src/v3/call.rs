@@ -185,10 +185,7 @@ impl Call {
             let confirmed_level = self.shared().published.load().level;
             if !uses_keyspace
                 || confirmed_level >= V3_LEVEL
-                || handle
-                    .cluster
-                    .member_lacking_level(V3_LEVEL, confirmed_level)
-                    .is_none()
+                || handle.cluster.member_lacking_level(V3_LEVEL, confirmed_level).is_none()
             {
                 return Ok(());
             }
@@ -242,8 +239,7 @@ impl Call {
             }
             Some(credential) => {
                 let token = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
-                let user =
-                    token::Signer::of(self, &published.view).and_then(|signer| signer.verify(token, users));
+                let user = token::Signer::of(self, &published.view).and_then(|signer| signer.verify(token, users));
                 Ok(Caller::logged_in(user.ok_or(Error::InvalidAuthToken)?))
             }
             None => Ok(self
@@ -253,10 +249,7 @@ impl Call {
         }
     }
 
-    async fn authorize_locally(
-        &self,
-        check: &impl PermissionCheck,
-    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+    async fn authorize_locally(&self, check: &impl PermissionCheck) -> Result<(Caller, Arc<Published>), RpcFailure> {
         let published = self.app.handle.published();
         let caller = self.caller(&published).await?;
         match caller {
@@ -264,19 +257,13 @@ impl Call {
             Caller::Cluster => self.account().promote(ConnectionClass::Host),
             Caller::Certified(_) | Caller::LoggedIn { .. } => self.account().promote(ConnectionClass::User),
         }
-        check(
-            &published.view.auth().caller_permissions(&caller)?,
-            published.view.v3(),
-        )?;
+        check(&published.view.auth().caller_permissions(&caller)?, published.view.v3())?;
         Ok((caller, published))
     }
 
     /// Authorizes the caller against local state. On denial, retries after a quorum read, in case a new grant
     /// has not been applied here yet.
-    pub(super) async fn authorize(
-        &self,
-        check: impl PermissionCheck,
-    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+    pub(super) async fn authorize(&self, check: impl PermissionCheck) -> Result<(Caller, Arc<Published>), RpcFailure> {
         match self.authorize_locally(&check).await {
             Err(error) => Box::pin(self.authorize_after_catch_up(&check, error)).await,
             permitted => permitted,
@@ -320,11 +307,7 @@ impl Call {
     ) -> Result<WriteResult, RpcFailure> {
         self.check_has_leader()?;
         let kind = Kind::V3(V3Command { caller, write });
-        let reply = self
-            .app
-            .handle
-            .propose_as(self.account().class(), kind, permit)
-            .await?;
+        let reply = self.app.handle.propose_as(self.account().class(), kind, permit).await?;
         let applied = reply.outcome?.v3.ok_or(Error::Timeout)?;
         Ok(WriteResult {
             outcome: applied.outcome?,
@@ -354,9 +337,8 @@ impl Call {
         let mut condition = self.shared().v3.condition.subscribe();
         let needs_leader = self.needs_leader();
         async move {
-            let ends = |now: &ServingState| {
-                *now == ServingState::Stopped || needs_leader && *now == ServingState::Leaderless
-            };
+            let ends =
+                |now: &ServingState| *now == ServingState::Stopped || needs_leader && *now == ServingState::Leaderless;
             match condition.wait_for(ends).await.as_deref() {
                 Ok(ServingState::Leaderless) => Error::NoLeader.into(),
                 Ok(ServingState::Serving | ServingState::Stopped) | Err(_) => Error::Stopped.into(),
@@ -380,9 +362,6 @@ impl Call {
 }
 
 /// A check of the caller's permissions against a keyspace.
-pub(super) trait PermissionCheck:
-    Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync
-{
-}
+pub(super) trait PermissionCheck: Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync {}
 
 impl<F: Fn(&CallerPermissions<'_>, &Keyspace) -> Result<(), Error> + Sync> PermissionCheck for F {}

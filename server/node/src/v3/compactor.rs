@@ -65,9 +65,7 @@ impl Compactor {
     fn retention_ms(&self) -> u64 {
         match self.policy {
             AutoCompaction::Periodic(retention) => u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
-            AutoCompaction::Adaptive | AutoCompaction::Revisions(_) | AutoCompaction::Never => {
-                DEFAULT_RETENTION_MS
-            }
+            AutoCompaction::Adaptive | AutoCompaction::Revisions(_) | AutoCompaction::Never => DEFAULT_RETENTION_MS,
         }
     }
 
@@ -140,14 +138,8 @@ mod tests {
 
     #[test]
     fn default_retention_shrinks_under_quota_pressure() {
-        assert_eq!(
-            min_retained_ms(AutoCompaction::Adaptive, 1 << 30),
-            DEFAULT_RETENTION_MS
-        );
-        assert_eq!(
-            min_retained_ms(AutoCompaction::Adaptive, 30_000),
-            SHORT_RETENTION_MS
-        );
+        assert_eq!(min_retained_ms(AutoCompaction::Adaptive, 1 << 30), DEFAULT_RETENTION_MS);
+        assert_eq!(min_retained_ms(AutoCompaction::Adaptive, 30_000), SHORT_RETENTION_MS);
         assert_eq!(min_retained_ms(AutoCompaction::Adaptive, 2_000), 10_000);
     }
 

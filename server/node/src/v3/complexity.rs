@@ -70,8 +70,7 @@ fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 /// A lower bound on the conditions and operations in a JSON request, from counting `{`, `[` and `,`. Base64
 /// contains none of these.
 pub(super) fn json_parts(document: &[u8]) -> usize {
-    let count =
-        |wanted: char| str::from_utf8(document).map_or(document.len(), |text| text.matches(wanted).count());
+    let count = |wanted: char| str::from_utf8(document).map_or(document.len(), |text| text.matches(wanted).count());
     (count('{') / OBJECTS_PER_PART).max((count(',') + count('[')) / FIELDS_PER_PART)
 }
 

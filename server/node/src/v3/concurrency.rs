@@ -36,10 +36,7 @@ const BATCH_BYTES: u64 = 4 << 10;
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, RpcFailure> {
     let (header, entry) = acquire(call, request.name, request.lease, None).await?;
-    Ok(LockResponse {
-        header,
-        key: entry.key,
-    })
+    Ok(LockResponse { header, key: entry.key })
 }
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, RpcFailure> {
@@ -65,11 +62,7 @@ pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Don
 
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
-    let header = Some(
-        kv::run(&call, if_held(&leader, delete(leader.key.clone())))
-            .await?
-            .0,
-    );
+    let header = Some(kv::run(&call, if_held(&leader, delete(leader.key.clone()))).await?.0);
     Ok(Done { header })
 }
 
@@ -147,10 +140,7 @@ impl Observer {
     }
 
     fn report_leader(&mut self, revision: i64) {
-        let leader = self
-            .candidates
-            .values()
-            .min_by_key(|version| version.create_revision());
+        let leader = self.candidates.values().min_by_key(|version| version.create_revision());
         if leader.is_some() && leader != self.last_reported.as_ref() {
             self.last_reported = leader.cloned();
             let response = LeaderResponse {
@@ -266,11 +256,7 @@ async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) ->
         .and_then(|last| last.response_range?.kvs.pop());
     entry.rev = own.ok_or(Error::SessionExpired)?.create_revision;
     let acquired = false;
-    Ok(Waiter {
-        call,
-        entry,
-        acquired,
-    })
+    Ok(Waiter { call, entry, acquired })
 }
 
 /// A queue entry whose key is deleted if the caller stops waiting.
@@ -282,10 +268,7 @@ struct Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        if let Some(runtime) = tokio::runtime::Handle::try_current()
-            .ok()
-            .filter(|_| !self.acquired)
-        {
+        if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.acquired) {
             let (call, txn) = (
                 Arc::clone(&self.call),
                 if_held(&self.entry, delete(self.entry.key.clone())),
@@ -306,22 +289,11 @@ fn queue_of(name: &[u8]) -> WatchSpec {
     }
 }
 
-async fn read(
-    call: &Call,
-    queue: &WatchSpec,
-    consistency: ReadConsistency,
-) -> Result<Arc<Keyspace>, RpcFailure> {
+async fn read(call: &Call, queue: &WatchSpec, consistency: ReadConsistency) -> Result<Arc<Keyspace>, RpcFailure> {
     let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| {
         permissions.check(Span::new(&queue.key, &queue.end), Access::Read)
     };
-    if !call
-        .shared()
-        .published
-        .load()
-        .view
-        .v3()
-        .has_few_keys(queue.span())
-    {
+    if !call.shared().published.load().view.v3().has_few_keys(queue.span()) {
         // The caller will scan many keys, so queue for a permit first to let other clients run in between.
         call.run_blocking(|| ()).await?;
     }
@@ -365,11 +337,7 @@ struct InternalWatches {
 
 impl InternalWatches {
     /// Opens watches that start after the keyspace's current revision.
-    fn open(
-        shared: &Arc<Shared>,
-        interests: impl IntoIterator<Item = WatchSpec>,
-        after: &Keyspace,
-    ) -> InternalWatches {
+    fn open(shared: &Arc<Shared>, interests: impl IntoIterator<Item = WatchSpec>, after: &Keyspace) -> InternalWatches {
         let (notifier, start) = (Arc::<WatchNotifier>::default(), after.revision() + 1);
         let open = |interest| {
             shared
@@ -410,8 +378,6 @@ impl InternalWatches {
 
 impl Drop for InternalWatches {
     fn drop(&mut self) {
-        self.slots
-            .iter()
-            .for_each(|slot| self.shared.v3.watches().close(*slot));
+        self.slots.iter().for_each(|slot| self.shared.v3.watches().close(*slot));
     }
 }

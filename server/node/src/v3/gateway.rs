@@ -74,11 +74,7 @@ pub(crate) async fn respond(
         Ok(Reply::Complete(document)) => json_response(StatusCode::OK, Body::Full(document)),
         Ok(Reply::Streaming(chunks)) => {
             let (state, chunks) = (Arc::clone(state), with_deadline(deadline, chunks));
-            let open = ActiveStream {
-                chunks,
-                running,
-                state,
-            };
+            let open = ActiveStream { chunks, running, state };
             let lines = stream::unfold(Some(open), async |open| open?.next().await);
             let body = axum::body::Body::from_stream(lines.map(Ok::<_, Infallible>));
             json_response(StatusCode::OK, Body::Routed(body))

@@ -50,10 +50,7 @@ impl Inbound {
             Inbound::Json(incoming, _) => {
                 // Allow for base64's 4/3 expansion.
                 let (value, upload) = Box::pin(receive_json(call, incoming, limit / 3 * 4)).await?;
-                Ok((
-                    value.as_ref().map(from_value).transpose()?.unwrap_or_default(),
-                    upload,
-                ))
+                Ok((value.as_ref().map(from_value).transpose()?.unwrap_or_default(), upload))
             }
         }
     }
@@ -144,11 +141,7 @@ async fn receive(
 }
 
 /// Reads the body and parses its first JSON value, if any.
-async fn receive_json(
-    call: &Call,
-    incoming: Incoming,
-    limit: usize,
-) -> Result<(Option<Value>, Upload), RpcFailure> {
+async fn receive_json(call: &Call, incoming: Incoming, limit: usize) -> Result<(Option<Value>, Upload), RpcFailure> {
     if body::may_be_large(&incoming) {
         call.classify().await;
     }

@@ -42,10 +42,7 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFai
 
 pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, RpcFailure> {
     reply(&call, TxnRequest::only(request), |mut txn| {
-        let deleted = txn
-            .responses
-            .pop()
-            .and_then(|response| response.response_delete_range);
+        let deleted = txn.responses.pop().and_then(|response| response.response_delete_range);
         let mut deleted = *deleted.unwrap_or_default();
         deleted.header = txn.header;
         deleted
@@ -61,11 +58,7 @@ pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Do
     call.admin_write(V3Write::Compact(request.revision)).await
 }
 
-async fn reply<A: ApiMessage>(
-    call: &Call,
-    txn: TxnRequest,
-    shape: fn(TxnResponse) -> A,
-) -> Result<Reply, RpcFailure> {
+async fn reply<A: ApiMessage>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> A) -> Result<Reply, RpcFailure> {
     let (writes, mut ranges) = (txn.writes(), 0_usize);
     txn.any(&mut |operation| {
         ranges += usize::from(writes && matches!(operation, Operation::Range(_)));
@@ -82,9 +75,9 @@ async fn reply<A: ApiMessage>(
         failure
     })?;
     let encode = move || {
-        Ok(Reply::Complete(reservation.attach(
-            encoding.encode_unary(&shape(outcome.response(header)?)),
-        )))
+        Ok(Reply::Complete(
+            reservation.attach(encoding.encode_unary(&shape(outcome.response(header)?))),
+        ))
     };
     if is_short && bytes <= MAX_INLINE_RESPONSE_BYTES {
         encode()
@@ -106,9 +99,7 @@ async fn reserve(
     } else {
         Box::pin(call.run_blocking(measure)).await?
     };
-    let bytes = call
-        .encoding
-        .estimate(usize::try_from(bytes?).unwrap_or(usize::MAX));
+    let bytes = call.encoding.estimate(usize::try_from(bytes?).unwrap_or(usize::MAX));
     let limit = call.shared().budget.shares.max_response;
     if bytes > limit {
         let text = format!(
@@ -139,8 +130,7 @@ pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader,
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
         return Err(Error::RequestTooLarge.into());
     }
-    let may_run =
-        |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
+    let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let caller = call.authorize(may_run).await?.0;
     let WriteResult { header, outcome } = if Cost::depends_on_state(&txn) {
         Box::pin(write_within_limits(call, caller, txn)).await?
@@ -156,29 +146,18 @@ fn max_steps(keyspace: &Keyspace) -> u64 {
 
 /// Checks the cost against the published state. The state may change before apply, so the limits are included
 /// in the log entry if all members support that.
-async fn write_within_limits(
-    call: &Call,
-    caller: Caller,
-    txn: TxnRequest,
-) -> Result<WriteResult, RpcFailure> {
+async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Result<WriteResult, RpcFailure> {
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
     let limited = |txn, max_steps| {
         if call.cluster_supports(LIMITS_LEVEL) {
-            V3Write::LimitedTxn {
-                txn,
-                max_steps,
-                quota,
-            }
+            V3Write::LimitedTxn { txn, max_steps, quota }
         } else {
             V3Write::Txn(txn)
         }
     };
     if keyspace().check_cost(&txn, CHEAP_STEPS, quota).is_ok() {
-        match call
-            .write(caller.clone(), limited(txn.clone(), 4 * CHEAP_STEPS))
-            .await
-        {
+        match call.write(caller.clone(), limited(txn.clone(), 4 * CHEAP_STEPS)).await {
             // The state grew meanwhile and nothing was applied, so retry as a costly transaction.
             Err(failure) if failure == Error::TooMuchWork.into() => {}
             written => return written,
@@ -190,21 +169,17 @@ async fn write_within_limits(
     let txn = call
         .run_blocking(move || keyspace.check_cost(&txn, max_steps, quota).map(|()| txn))
         .await??;
-    call.write_with_permit(caller, limited(txn, max_steps), permit)
-        .await
+    call.write_with_permit(caller, limited(txn, max_steps), permit).await
 }
 
 async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
-    let may_run =
-        |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
-    let is_serializable =
-        |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
-    let consistency =
-        if txn.any(&mut { is_serializable }) && !txn.any(&mut |operation| !is_serializable(operation)) {
-            ReadConsistency::Serializable
-        } else {
-            ReadConsistency::Linearizable
-        };
+    let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
+    let is_serializable = |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
+    let consistency = if txn.any(&mut { is_serializable }) && !txn.any(&mut |operation| !is_serializable(operation)) {
+        ReadConsistency::Serializable
+    } else {
+        ReadConsistency::Linearizable
+    };
     let mut keyspace = Keyspace::clone(call.read(consistency, may_run).await?.1.view.v3());
     let header = call.header_at(keyspace.revision());
     let outcome = if keyspace.check_cost(&txn, CHEAP_STEPS, 0).is_ok() {

@@ -6,8 +6,7 @@ use super::inbound::Inbound;
 use super::outbound::Reply;
 use crate::metrics::Metrics;
 use berth_etcd3::lease::{
-    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use berth_etcd3::{Done, Empty, Error};
 use berth_mvcc::{Keyspace, Lease, Span};
@@ -120,11 +119,6 @@ pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, 
     let (_, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
     Ok(LeaseLeasesResponse {
         header: call.header(),
-        leases: published
-            .view
-            .v3()
-            .leases()
-            .map(|(id, _)| LeaseId { id })
-            .collect(),
+        leases: published.view.v3().leases().map(|(id, _)| LeaseId { id }).collect(),
     })
 }

@@ -76,9 +76,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
 /// A no-op: compaction already frees all reclaimable space.
 pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     call.authorize(root).await?;
-    Ok(Done {
-        header: call.header(),
-    })
+    Ok(Done { header: call.header() })
 }
 
 pub(super) async fn check_health(_: Call, _: Empty) -> Result<HealthCheckResponse, RpcFailure> {
@@ -86,7 +84,5 @@ pub(super) async fn check_health(_: Call, _: Empty) -> Result<HealthCheckRespons
 }
 
 pub(super) async fn watch_health(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
-    Ok(call.respond_streaming(
-        stream::iter([Ok(call.encoding.encode_streamed(&SERVING))]).chain(stream::pending()),
-    ))
+    Ok(call.respond_streaming(stream::iter([Ok(call.encoding.encode_streamed(&SERVING))]).chain(stream::pending())))
 }

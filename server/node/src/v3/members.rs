@@ -10,8 +10,7 @@ use super::failure::RpcFailure;
 use crate::api::member_urls::checked_urls;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use berth_etcd3::cluster::{
-    Member, MemberAddRequest, MemberAddResponse, MemberId, MemberListRequest, MemberUpdateRequest,
-    MembersResponse,
+    Member, MemberAddRequest, MemberAddResponse, MemberId, MemberListRequest, MemberUpdateRequest, MembersResponse,
 };
 use berth_etcd3::maintenance::MoveLeaderRequest;
 use berth_etcd3::{Done, Error};
@@ -81,9 +80,7 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
         | ChangeOutcome::Unsafe(_)
         | ChangeOutcome::Open) => check_outcome(outcome, |_| Error::BadLeaderTransferee.into()),
     }?;
-    Ok(Done {
-        header: call.header(),
-    })
+    Ok(Done { header: call.header() })
 }
 
 /// Whether a member waits for a client to promote it.
@@ -147,10 +144,7 @@ async fn change(call: &Call, change: MembershipChange) -> Result<MembersResponse
     check_outcome(call.app.handle.change(change).await, on_unsafe).map(|()| members_response(call))
 }
 
-fn check_outcome(
-    outcome: ChangeOutcome,
-    on_unsafe: impl FnOnce(String) -> RpcFailure,
-) -> Result<(), RpcFailure> {
+fn check_outcome(outcome: ChangeOutcome, on_unsafe: impl FnOnce(String) -> RpcFailure) -> Result<(), RpcFailure> {
     Err(match outcome {
         ChangeOutcome::Made => return Ok(()),
         ChangeOutcome::Unsafe(reason) => return Err(on_unsafe(reason)),

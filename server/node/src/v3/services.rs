@@ -177,11 +177,7 @@ impl InFlightCall {
         })
     }
 
-    fn start(
-        shared: &Arc<Shared>,
-        account: &Arc<Account>,
-        is_match: impl Fn(&Method) -> bool,
-    ) -> Option<InFlightCall> {
+    fn start(shared: &Arc<Shared>, account: &Arc<Account>, is_match: impl Fn(&Method) -> bool) -> Option<InFlightCall> {
         let running = InFlightCall {
             method: METHODS.iter().position(is_match)?,
             charge: account.charge(CALL_BYTES),

@@ -10,9 +10,7 @@ use crate::requests::Published;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use berth_etcd3::Error;
-use berth_store::{
-    Auth, Caller, Kind, LIMITS_LEVEL, NO_PASSWORD, TokenKey, User, V3_LEVEL, V3Command, V3Write, View,
-};
+use berth_store::{Auth, Caller, Kind, LIMITS_LEVEL, NO_PASSWORD, TokenKey, User, V3_LEVEL, V3Command, V3Write, View};
 use ring::{hmac, rand};
 
 fn new_secret() -> Option<V3Write> {
@@ -29,12 +27,7 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
             view, status, level, ..
         } = &*handle.published();
         let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_LEVEL;
-        is_needed
-            && status.leader == status.id
-            && handle
-                .cluster
-                .member_lacking_level(LIMITS_LEVEL, *level)
-                .is_none()
+        is_needed && status.leader == status.id && handle.cluster.member_lacking_level(LIMITS_LEVEL, *level).is_none()
     };
     if is_due && let Some(write) = new_secret() {
         // On failure, the next check retries.
@@ -66,8 +59,7 @@ impl Signer {
     pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
         let current = || Signer::of(call, &call.app.handle.published().view);
         if current().is_none() {
-            call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?)
-                .await?;
+            call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?).await?;
         }
         Ok(current().ok_or(Error::Timeout)?)
     }
@@ -88,8 +80,7 @@ impl Signer {
         let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
         let (key, text) = self.key_and_message(user);
         // The hash of a passwordless user is a public constant, so reject their tokens.
-        let is_valid =
-            user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
+        let is_valid = user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
         is_valid.then_some(user)
     }
 
@@ -118,26 +109,19 @@ mod tests {
         };
         let token = |name| signer(7).issue(store.auth().user(name).unwrap());
         let (ann, bob, cert) = (token("ann"), token("bob"), token("cert"));
-        let is_valid = |store: &Store, token: &str, cluster| {
-            signer(cluster).verify(token.as_bytes(), store.auth()).is_some()
-        };
+        let is_valid =
+            |store: &Store, token: &str, cluster| signer(cluster).verify(token.as_bytes(), store.auth()).is_some();
         assert!(is_valid(&store, &ann, 7));
         assert!(!is_valid(&store, &ann, 8));
         let by_hash = Signer {
             cluster: 7,
             secret: None,
         };
-        assert!(!is_valid(
-            &store,
-            &by_hash.issue(store.auth().user("ann").unwrap()),
-            7
-        ));
+        assert!(!is_valid(&store, &by_hash.issue(store.auth().user("ann").unwrap()), 7));
         assert!(!is_valid(&store, &format!("{}{}", &bob[..4], &ann[4..]), 7));
         assert!(!is_valid(&store, &cert, 7));
         let (name, hash) = ("ann".to_owned(), "$2b$b".to_owned());
-        store
-            .change_users(&UserChange::ChangePassword { name, hash })
-            .unwrap();
+        store.change_users(&UserChange::ChangePassword { name, hash }).unwrap();
         assert!(!is_valid(&store, &ann, 7) && is_valid(&store, &bob, 7));
     }
 }

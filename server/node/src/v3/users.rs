@@ -12,10 +12,7 @@ use berth_etcd3::auth::{
 use berth_etcd3::{Done, Empty, Error};
 use berth_store::{Access, NO_PASSWORD, UserChange, V3Write};
 
-pub(super) async fn authenticate(
-    call: Call,
-    request: Credentials,
-) -> Result<AuthenticateResponse, RpcFailure> {
+pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<AuthenticateResponse, RpcFailure> {
     call.catch_up().await?;
     let user = {
         let published = call.app.handle.published();
@@ -101,13 +98,8 @@ pub(super) async fn delete_role(call: Call, request: RoleName) -> Result<Done, R
     change(&call, UserChange::DeleteRole(request.role)).await
 }
 
-pub(super) async fn grant_permission(
-    call: Call,
-    request: AuthRoleGrantPermissionRequest,
-) -> Result<Done, RpcFailure> {
-    let permission = request
-        .perm
-        .filter(|perm| PermissionType::of(perm.perm_type).is_some());
+pub(super) async fn grant_permission(call: Call, request: AuthRoleGrantPermissionRequest) -> Result<Done, RpcFailure> {
+    let permission = request.perm.filter(|perm| PermissionType::of(perm.perm_type).is_some());
     let permission = permission.ok_or(Error::PermissionNotGiven)?;
     change(&call, UserChange::GrantPermission(request.name, permission)).await
 }
@@ -143,10 +135,7 @@ pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesRes
 }
 
 /// A user may read the permissions of its own roles.
-pub(super) async fn get_role(
-    call: Call,
-    RoleName { role }: RoleName,
-) -> Result<AuthRoleGetResponse, RpcFailure> {
+pub(super) async fn get_role(call: Call, RoleName { role }: RoleName) -> Result<AuthRoleGetResponse, RpcFailure> {
     let (caller, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
     let users = published.view.auth();
     let user = caller.name().and_then(|name| users.user(name));
@@ -163,12 +152,7 @@ pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListRespo
     let (_, published) = call.read(ReadConsistency::Linearizable, root).await?;
     Ok(AuthUserListResponse {
         header: call.header(),
-        users: published
-            .view
-            .auth()
-            .users()
-            .map(|user| user.name.clone())
-            .collect(),
+        users: published.view.auth().users().map(|user| user.name.clone()).collect(),
     })
 }
 

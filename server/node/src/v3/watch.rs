@@ -225,19 +225,14 @@ impl WatchStream {
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
         let mut interest = WatchSpec {
             // Copy the keys, because the request's bytes would keep the connection's buffer alive.
-            key: Bytes::copy_from_slice(if request.key.is_empty() {
-                b"\0"
-            } else {
-                &request.key
-            }),
+            key: Bytes::copy_from_slice(if request.key.is_empty() { b"\0" } else { &request.key }),
             end: Bytes::copy_from_slice(&request.range_end),
             start: request.start_revision,
             no_puts: request.filters.contains(&(Filter::NoPut as i32)),
             no_deletes: request.filters.contains(&(Filter::NoDelete as i32)),
         };
-        let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| {
-            permissions.check(interest.span(), Access::Read)
-        };
+        let may_read =
+            |permissions: &CallerPermissions<'_>, _: &Keyspace| permissions.check(interest.span(), Access::Read);
         let (caller, published) = self
             .call
             .authorize(may_read)
@@ -306,10 +301,7 @@ impl WatchStream {
     /// Queues a response without events, at `revision` or the current one.
     fn queue_control(&mut self, id: i64, revision: Option<i64>, fill: impl FnOnce(&mut WatchResponse)) {
         let mut control = WatchResponse {
-            header: revision.map_or_else(
-                || self.call.header(),
-                |revision| Some(self.call.header_at(revision)),
-            ),
+            header: revision.map_or_else(|| self.call.header(), |revision| Some(self.call.header_at(revision))),
             watch_id: id,
             ..WatchResponse::default()
         };
@@ -385,11 +377,7 @@ impl WatchStream {
         self.cancel_oversized();
         if self.ready.is_empty() && std::mem::take(&mut self.wants_progress) {
             // Skip the notification if a watch starts at a future revision, or its client would resume too early.
-            if self
-                .open
-                .values()
-                .all(|watch| watch.interest.start <= revision + 1)
-            {
+            if self.open.values().all(|watch| watch.interest.start <= revision + 1) {
                 self.queue_control(NO_WATCH, Some(revision), |_| {});
             }
         }
@@ -429,10 +417,7 @@ impl WatchStream {
                 with_previous: watch.with_previous,
                 in_fragments: watch.in_fragments,
             });
-        } else if !batch.more
-            && std::mem::take(&mut watch.progress_due)
-            && watch.interest.start <= batch.through + 1
-        {
+        } else if !batch.more && std::mem::take(&mut watch.progress_due) && watch.interest.start <= batch.through + 1 {
             self.queue_control(id, Some(batch.through), |_| {});
         }
     }

@@ -14,9 +14,7 @@ fn with_headers(server: &Server, request: &str, headers: &str, body: &str) -> Ht
 
 /// The value of a sample on the metrics page, by its exact name and labels.
 fn sample(page: &str, name: &str) -> f64 {
-    let line = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("{name} is missing in\n{page}"))
         .parse()
         .unwrap()
@@ -43,21 +41,9 @@ fn metrics_use_etcd_names() {
         ("etcd_cluster_version{cluster_version=\"3.5\"}", 1.0, 1.0),
         ("etcd_server_version{server_version=\"3.5.13\"}", 1.0, 1.0),
         ("etcd_disk_wal_fsync_duration_seconds_count", 2.0, 100.0),
-        (
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}",
-            2.0,
-            100.0,
-        ),
-        (
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"}",
-            0.0,
-            100.0,
-        ),
-        (
-            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}",
-            2.0,
-            100.0,
-        ),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}", 2.0, 100.0),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"}", 0.0, 100.0),
+        ("etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}", 2.0, 100.0),
         ("etcd_disk_wal_fsync_duration_seconds_sum", 0.0, 100.0),
         ("etcd_debugging_store_reads_total{action=\"get\"}", 1.0, 1.0),
         ("etcd_debugging_store_writes_total{action=\"set\"}", 1.0, 1.0),
@@ -79,10 +65,7 @@ fn metrics_use_etcd_names() {
         let value = sample(&page, name);
         assert!((min..=max).contains(&value), "{name} {value}");
     }
-    let names: Vec<&str> = page
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE "))
-        .collect();
+    let names: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     let mut once = names.clone();
     once.sort_unstable();
     once.dedup();
@@ -93,10 +76,7 @@ fn metrics_use_etcd_names() {
 fn debug_vars_report_process_and_raft_state() {
     let server = Server::start();
     let vars = server.request("GET", "/debug/vars", "");
-    assert_eq!(
-        vars.header("Content-Type"),
-        Some("application/json; charset=utf-8")
-    );
+    assert_eq!(vars.header("Content-Type"), Some("application/json; charset=utf-8"));
     let vars = vars.json();
     assert!(vars["cmdline"][0].as_str().unwrap().contains("serve"), "{vars}");
     assert!(vars["file_descriptor_limit"].as_u64().unwrap() > 10);
@@ -126,10 +106,7 @@ fn log_level_endpoint_invokes_callback() {
         put("{\"Level\":\"foo\"}"),
         (400, "{\"message\":\"Invalid log level foo\"}".to_owned())
     );
-    assert_eq!(
-        put("nonsense"),
-        (400, "{\"message\":\"Invalid json body\"}".to_owned())
-    );
+    assert_eq!(put("nonsense"), (400, "{\"message\":\"Invalid json body\"}".to_owned()));
     assert_eq!(put(&"x".repeat(2_000)).0, 400);
     assert_eq!(put("{\"Level\":\"TRACE\"}").0, 501, "the callback failed");
     assert_eq!(

@@ -127,8 +127,7 @@ impl Client {
         let form_type = "Content-Type: application/x-www-form-urlencoded\r\n";
         let kind = if form.is_empty() { "" } else { form_type };
         let length = form.len();
-        let head =
-            format!("{method} {target} HTTP/1.1\r\nHost: test\r\n{kind}Content-Length: {length}\r\n\r\n");
+        let head = format!("{method} {target} HTTP/1.1\r\nHost: test\r\n{kind}Content-Length: {length}\r\n\r\n");
         self.send((head + form).as_bytes());
         self.response(method == "HEAD")
     }

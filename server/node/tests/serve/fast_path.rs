@@ -18,11 +18,7 @@ fn stable_headers(response: &HttpResponse) -> Vec<String> {
     let mut lines: Vec<String> = response
         .head
         .lines()
-        .filter(|line| {
-            !["Date: ", "X-Raft-Index: "]
-                .iter()
-                .any(|name| line.starts_with(name))
-        })
+        .filter(|line| !["Date: ", "X-Raft-Index: "].iter().any(|name| line.starts_with(name)))
         .map(str::to_owned)
         .collect();
     lines.sort();

@@ -122,8 +122,7 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
     let query = fields(rng);
     // Send a body only if the server will read it, so that the connection stays usable.
     let is_unclean = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
-    let sends_form =
-        path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
+    let sends_form = path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
     let form = if sends_form { fields(rng) } else { String::new() };
     let kinds = ["", "text/plain; a=\"b", "x"];
     let form_kind = "application/x-www-form-urlencoded";
@@ -131,9 +130,8 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
     let kind = format!("Content-Type: {kind}\r\n");
     let question = if query.is_empty() { "" } else { "?" };
     let length = form.len();
-    let request = format!(
-        "{method} {path}{question}{query} HTTP/1.1\r\nHost: t\r\n{kind}Content-Length: {length}\r\n\r\n{form}"
-    );
+    let request =
+        format!("{method} {path}{question}{query} HTTP/1.1\r\nHost: t\r\n{kind}Content-Length: {length}\r\n\r\n{form}");
     (request, method == "HEAD")
 }
 
@@ -196,15 +194,11 @@ fn every_pipelined_random_request_gets_valid_response() {
         );
     }
     assert_eq!(server.request("PUT", "/v2/keys/after", "value=1").status, 201);
-    let before = server
-        .request("GET", "/v2/keys/?recursive=true&sorted=true", "")
-        .body;
+    let before = server.request("GET", "/v2/keys/?recursive=true&sorted=true", "").body;
     let dir = server.stop();
     let config = crate::client::config(dir.path());
     let again = Server::start_in(dir, config).unwrap();
-    let after = again
-        .request("GET", "/v2/keys/?recursive=true&sorted=true", "")
-        .body;
+    let after = again.request("GET", "/v2/keys/?recursive=true&sorted=true", "").body;
     // Keys survive the restart, although some may have expired.
     let key_count = |body: &str| body.matches("\"key\":").count();
     assert!(key_count(&after) <= key_count(&before) && key_count(&after) > 0);
@@ -267,11 +261,7 @@ fn mutated_request_heads_cause_no_server_errors() {
         *statuses.entry(status).or_default() += 1;
     }
     println!("{statuses:?}");
-    assert!(
-        statuses
-            .get(&Some(400))
-            .is_some_and(|times| *times > HEAD_ROUNDS / 20)
-    );
+    assert!(statuses.get(&Some(400)).is_some_and(|times| *times > HEAD_ROUNDS / 20));
     assert_eq!(server.request("PUT", "/v2/keys/after", "value=1").status, 201);
 }
 
@@ -330,8 +320,5 @@ fn fuzz_json_gateway_always_responds_with_json() {
         statuses.contains_key(&200) && statuses.contains_key(&400),
         "{statuses:?}"
     );
-    assert_eq!(
-        server.request("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).status,
-        200
-    );
+    assert_eq!(server.request("POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).status, 200);
 }

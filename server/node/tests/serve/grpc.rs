@@ -8,10 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Sends `calls` Range requests for key `k`. The returned task exits when the connection closes.
-async fn send_ranges(
-    server: &Server,
-    calls: usize,
-) -> (Vec<ResponseFuture>, JoinHandle<Result<(), h2::Error>>) {
+async fn send_ranges(server: &Server, calls: usize) -> (Vec<ResponseFuture>, JoinHandle<Result<(), h2::Error>>) {
     let socket = tokio::net::TcpStream::connect(server.address()).await.unwrap();
     let (mut client, connection): (SendRequest<Bytes>, _) = h2::client::handshake(socket).await.unwrap();
     let connection = tokio::spawn(connection);
@@ -21,8 +18,7 @@ async fn send_ranges(
     };
     let mut responses = Vec::new();
     for _ in 0..calls {
-        let head = http::Request::post("http://test/etcdserverpb.KV/Range")
-            .header("content-type", "application/grpc");
+        let head = http::Request::post("http://test/etcdserverpb.KV/Range").header("content-type", "application/grpc");
         client = client.ready().await.unwrap();
         let (response, mut request) = client.send_request(head.body(()).unwrap(), false).unwrap();
         request.send_data(berth_grpc::framed(&range), true).unwrap();

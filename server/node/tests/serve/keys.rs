@@ -142,17 +142,16 @@ fn key_expires_at_its_ttl_and_not_before() {
         lived >= Duration::from_secs(1) && lived < Duration::from_secs(3),
         "{lived:?}"
     );
-    assert_eq!(
-        server.request("GET", "/v2/stats/store", "").json()["expireCount"],
-        1
-    );
+    assert_eq!(server.request("GET", "/v2/stats/store", "").json()["expireCount"], 1);
 }
 
 #[test]
 fn body_is_parsed_only_with_form_content_type() {
     let server = Server::start();
     let mut client = server.client();
-    client.send(b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/json\r\nContent-Length: 7\r\n\r\nvalue=x");
+    client.send(
+        b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/json\r\nContent-Length: 7\r\n\r\nvalue=x",
+    );
     assert_eq!(client.response(false).json()["node"]["value"], "");
     client.send(b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\n\r\n");
     assert_eq!(client.response(false).json()["node"]["value"], "");
@@ -180,10 +179,7 @@ fn refresh_and_no_value_on_success() {
         .request("PUT", "/v2/keys/k", "refresh=true&ttl=50&prevExist=true")
         .json();
     assert_eq!(
-        (
-            refreshed["node"]["value"].as_str(),
-            refreshed["node"]["ttl"].as_u64()
-        ),
+        (refreshed["node"]["value"].as_str(), refreshed["node"]["ttl"].as_u64()),
         (Some("kept"), Some(50))
     );
     let response = server.request("PUT", "/v2/keys/new", "value=1&noValueOnSuccess=true");
@@ -199,10 +195,7 @@ fn group_commit_acknowledges_all_writes_as_writers_finish() {
     let write = |writer: u64| {
         let mut client = server.client();
         let index = |_| {
-            client
-                .request("PUT", &format!("/v2/keys/{writer}"), "value=1")
-                .json()["node"]["modifiedIndex"]
-                .as_u64()
+            client.request("PUT", &format!("/v2/keys/{writer}"), "value=1").json()["node"]["modifiedIndex"].as_u64()
         };
         (0..writer * 2)
             .map(index)
@@ -210,13 +203,8 @@ fn group_commit_acknowledges_all_writes_as_writers_finish() {
             .expect("indexes")
     };
     let mut indexes: Vec<u64> = std::thread::scope(|scope| {
-        let writers: Vec<_> = (1..=40)
-            .map(|writer| scope.spawn(move || write(writer)))
-            .collect();
-        writers
-            .into_iter()
-            .flat_map(|writer| writer.join().unwrap())
-            .collect()
+        let writers: Vec<_> = (1..=40).map(|writer| scope.spawn(move || write(writer))).collect();
+        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
     indexes.sort_unstable();
     assert_eq!(indexes, Vec::from_iter(indexes[0]..indexes[0] + 40 * 41));

@@ -55,11 +55,7 @@ fn startup_errors_identify_locked_directory_and_busy_port() {
     let mut config = config(other.path());
     config.client_listen = vec![server.address()];
     let error = runtime.block_on(Node::start(config)).unwrap_err();
-    let expected = format!(
-        "--listen-client {}: process {} (",
-        server.address(),
-        std::process::id()
-    );
+    let expected = format!("--listen-client {}: process {} (", server.address(), std::process::id());
     assert!(error.to_string().starts_with(&expected), "{error}");
     assert_eq!(
         other.path().read_dir().unwrap().count(),
@@ -87,9 +83,7 @@ fn shutdown_does_not_wait_for_watchers() {
 #[test]
 fn serves_multiple_addresses_and_peer_port_rejects_clients() {
     let server = Server::with(|config| {
-        config.client_listen = ["127.0.0.1:0", "[::1]:0"]
-            .map(|text| text.parse().unwrap())
-            .to_vec();
+        config.client_listen = ["127.0.0.1:0", "[::1]:0"].map(|text| text.parse().unwrap()).to_vec();
         config.peer_listen = vec!["127.0.0.1:0".parse().unwrap()];
     });
     for address in server.node().client_addrs() {

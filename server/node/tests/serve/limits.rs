@@ -12,15 +12,10 @@ fn form_limit_is_one_and_a_half_mib() {
     let mut client = server.client();
     let form = |bytes: usize| format!("value={}", "x".repeat(bytes - 6));
     assert_eq!(
-        client
-            .request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES - 1))
-            .status,
+        client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES - 1)).status,
         201
     );
-    assert_eq!(
-        client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES)).status,
-        200
-    );
+    assert_eq!(client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES)).status, 200);
     let response = client.request("PUT", "/v2/keys/k", &form(MAX_FORM_BYTES + 1));
     assert_eq!(
         (response.status, response.json()["errorCode"].as_u64()),
@@ -47,11 +42,7 @@ fn form_limit_is_one_and_a_half_mib() {
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded\r\n\
           Content-Length: 99999999\r\nExpect: 100-continue\r\n\r\n",
     );
-    assert_eq!(
-        expecting.response(false).status,
-        413,
-        "rejected without 100 Continue"
-    );
+    assert_eq!(expecting.response(false).status, 413, "rejected without 100 Continue");
 }
 
 #[test]

@@ -63,11 +63,7 @@ fn lock_is_acquired_renewed_and_released() {
         "the same value again"
     );
     let key = format!("/v2/keys/_etcd/mod/lock/l/{index:020}");
-    let ttl = || {
-        server.request("GET", &key, "").json()["node"]["ttl"]
-            .as_u64()
-            .unwrap()
-    };
+    let ttl = || server.request("GET", &key, "").json()["node"]["ttl"].as_u64().unwrap();
     assert!((190..=200).contains(&ttl()));
     for (query, min_ttl) in [(format!("index={index}"), 290), ("value=me".to_owned(), 390)] {
         let renewed = server.request("PUT", &format!("{LOCK}?ttl={}&{query}", min_ttl + 10), "");
@@ -79,15 +75,10 @@ fn lock_is_acquired_renewed_and_released() {
     let unlocked = server.request("GET", LOCK, "");
     assert_eq!((unlocked.status, unlocked.body.as_str()), (200, ""));
     assert_eq!(
-        server
-            .request("PUT", &format!("{LOCK}?ttl=1&index={index}"), "")
-            .status,
+        server.request("PUT", &format!("{LOCK}?ttl=1&index={index}"), "").status,
         500
     );
-    assert_eq!(
-        server.request("DELETE", &format!("{LOCK}?index=x"), "").status,
-        500
-    );
+    assert_eq!(server.request("DELETE", &format!("{LOCK}?index=x"), "").status, 500);
     acquired_index(&server.request("POST", LOCK, "ttl=100"));
     assert_eq!(server.request("GET", LOCK, "").body, "-");
 }
@@ -104,9 +95,7 @@ fn waiters_acquire_lock_in_fifo_order() {
         let response = server.request("GET", &format!("{LOCK}?field=index"), "");
         assert_eq!(response.body, holder.to_string());
         assert_eq!(
-            server
-                .request("DELETE", &format!("{LOCK}?index={holder}"), "")
-                .status,
+            server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
             200
         );
         holder = acquired_index(&client.response(false));
@@ -125,9 +114,7 @@ fn disconnected_waiter_leaves_queue() {
         (queue_indexes(&server, "l").len() == 2).then_some(())
     });
     assert_eq!(
-        server
-            .request("DELETE", &format!("{LOCK}?index={holder}"), "")
-            .status,
+        server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
         200
     );
     let next = acquired_index(&second.response(false));
@@ -151,15 +138,11 @@ fn queue_entry_is_renewed_while_waiting() {
         (started.elapsed() > Duration::from_millis(2_500)).then_some(())
     });
     assert_eq!(
-        server
-            .request("DELETE", &format!("{LOCK}?index={holder}"), "")
-            .status,
+        server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
         200
     );
     acquired_index(&client.response(false));
-    wait_until("lock expiry", || {
-        queue_indexes(&server, "l").is_empty().then_some(())
-    });
+    wait_until("lock expiry", || queue_indexes(&server, "l").is_empty().then_some(()));
 }
 
 #[test]
@@ -185,17 +168,13 @@ fn waiter_gets_error_when_its_entry_is_deleted() {
     let mut client = waiter(&server, "ttl=1");
     let entry = queue_indexes(&server, "l")[1];
     assert_eq!(
-        server
-            .request("DELETE", &format!("{LOCK}?index={entry}"), "")
-            .status,
+        server.request("DELETE", &format!("{LOCK}?index={entry}"), "").status,
         200
     );
     let response = client.response(false);
     assert_eq!(response.status, 500);
     assert!(
-        response
-            .body
-            .starts_with("100: Key not found (/_etcd/mod/lock/l/"),
+        response.body.starts_with("100: Key not found (/_etcd/mod/lock/l/"),
         "{}",
         response.body
     );
@@ -210,10 +189,7 @@ fn shutdown_fails_pending_lock_requests() {
     let started = Instant::now();
     server.start_shutdown();
     assert_eq!(client.response(false).status, 500);
-    assert!(
-        started.elapsed() < Duration::from_secs(4),
-        "before the drain timeout"
-    );
+    assert!(started.elapsed() < Duration::from_secs(4), "before the drain timeout");
 }
 
 #[test]
@@ -243,12 +219,7 @@ fn invalid_parameters_return_etcd_errors() {
         ("DELETE /mod/v2/lock/l", "", 207, "Release"),
         ("DELETE /mod/v2/lock/l?index=1&value=x", "", 208, "Release"),
         ("GET /mod/v2/lock/l?field=x", "", 209, "Get"),
-        (
-            "POST /mod/v2/lock/l?value=%zz",
-            "",
-            210,
-            "invalid URL escape \"%zz\"",
-        ),
+        ("POST /mod/v2/lock/l?value=%zz", "", 210, "invalid URL escape \"%zz\""),
         ("PUT /mod/v2/leader/l", "ttl=1", 206, "Set"),
         ("PUT /mod/v2/leader/l", "name=a", 202, "Acquire"),
         ("DELETE /mod/v2/leader/l", "", 206, "Delete"),
@@ -289,24 +260,17 @@ fn leader_holds_leadership_until_it_resigns() {
         "already the leader"
     );
     let mut client = server.client();
-    client.send(
-        format!("PUT {leader}?ttl=100&name=two HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n")
-            .as_bytes(),
-    );
+    client
+        .send(format!("PUT {leader}?ttl=100&name=two HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n").as_bytes());
     wait_until("the second candidate's queue entry", || {
         (queue_indexes(&server, "team/a%20b").len() == 2).then_some(())
     });
     assert_eq!(server.request("GET", &leader, "").body, "one");
-    assert_eq!(
-        server.request("DELETE", &format!("{leader}?name=one"), "").status,
-        200
-    );
+    assert_eq!(server.request("DELETE", &format!("{leader}?name=one"), "").status, 200);
     assert!(acquired_index(&client.response(false)) > first);
     assert_eq!(server.request("GET", &leader, "").body, "two");
     assert_eq!(
-        server
-            .request("GET", "/mod/v2/lock/team/a%20b?field=value", "")
-            .body,
+        server.request("GET", "/mod/v2/lock/team/a%20b?field=value", "").body,
         "two",
         "the election is backed by a lock"
     );

@@ -4,8 +4,7 @@ use crate::client::Server;
 
 #[test]
 fn routes_return_expected_status_and_body() {
-    let server =
-        Server::with(|config| config.advertise_client_urls = vec!["http://b:1".into(), "http://a:1".into()]);
+    let server = Server::with(|config| config.advertise_client_urls = vec!["http://b:1".into(), "http://a:1".into()]);
     let mut client = server.client();
     for (request, status, body) in [
         ("GET /", 404, "404 page not found\n"),
@@ -39,11 +38,7 @@ fn routes_return_expected_status_and_body() {
     ] {
         let (method, target) = request.split_once(' ').unwrap();
         let response = client.request(method, target, "");
-        assert_eq!(
-            (response.status, response.body.as_str()),
-            (status, body),
-            "{request}"
-        );
+        assert_eq!((response.status, response.body.as_str()), (status, body), "{request}");
         if response.header("Connection").is_some() {
             client = server.client();
         }
@@ -89,11 +84,7 @@ fn unclean_paths_redirect_without_writing() {
     let server = Server::start();
     let response = server.request("PUT", "/v2/keys//a", "value=1");
     assert_eq!(
-        (
-            response.status,
-            response.header("Location"),
-            response.body.as_str()
-        ),
+        (response.status, response.header("Location"), response.body.as_str()),
         (301, Some("/v2/keys/a"), "")
     );
     let response = server.request("GET", "/v2/keys/a/../b?recursive=true&x", "");
@@ -131,10 +122,6 @@ fn requests_update_stats_and_metrics() {
         "berth_store_index 4",
         "berth_store_writes_total 2",
     ] {
-        assert!(
-            metrics.body.contains(line),
-            "{line} is missing in\n{}",
-            metrics.body
-        );
+        assert!(metrics.body.contains(line), "{line} is missing in\n{}", metrics.body);
     }
 }

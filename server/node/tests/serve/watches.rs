@@ -20,19 +20,12 @@ fn long_poll_sends_headers_immediately_then_one_event() {
     server.request("PUT", "/v2/keys/w", "value=unseen");
     let event = poll.event().unwrap();
     assert_eq!(
-        (
-            event["node"]["value"].as_str(),
-            event["node"]["modifiedIndex"].as_u64()
-        ),
+        (event["node"]["value"].as_str(), event["node"]["modifiedIndex"].as_u64()),
         (Some("seen"), Some(6))
     );
     assert!(poll.event().is_none());
     let again = poll.request("GET", "/v2/keys/w", "");
-    assert_eq!(
-        again.json()["node"]["value"],
-        "unseen",
-        "the connection is reusable"
-    );
+    assert_eq!(again.json()["node"]["value"], "unseen", "the connection is reusable");
 }
 
 #[test]
@@ -46,18 +39,11 @@ fn stream_replays_history_then_live_events() {
     server.request("PUT", "/v2/keys/k", "value=301");
     let mut seen = Vec::new();
     while seen.last().is_none_or(|value| value != "301") {
-        seen.push(
-            stream.event().unwrap()["node"]["value"]
-                .as_str()
-                .unwrap()
-                .to_owned(),
-        );
+        seen.push(stream.event().unwrap()["node"]["value"].as_str().unwrap().to_owned());
     }
     assert_eq!(
         seen,
-        (2..=301)
-            .map(|number: u32| number.to_string())
-            .collect::<Vec<_>>()
+        (2..=301).map(|number: u32| number.to_string()).collect::<Vec<_>>()
     );
 }
 
@@ -65,14 +51,12 @@ fn stream_replays_history_then_live_events() {
 fn idle_watch_receives_progress_notifications() {
     let server = Server::start();
     let written = server.request("PUT", "/v2/keys/other", "value=1").json();
-    let progress = |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
+    let progress =
+        |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
     let mut poll = watch(&server, "/v2/keys/w?wait=true&progress=1");
     let mut stream = watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
     assert_eq!((poll.head().status, stream.head().status), (200, 200));
-    assert_eq!(
-        poll.remaining_events(),
-        [progress(&written["node"]["modifiedIndex"])]
-    );
+    assert_eq!(poll.remaining_events(), [progress(&written["node"]["modifiedIndex"])]);
     let seen = poll.request("PUT", "/v2/keys/w", "value=seen").json();
     let written = server.request("PUT", "/v2/keys/other", "value=2").json();
     let last = progress(&written["node"]["modifiedIndex"]);
@@ -113,11 +97,7 @@ fn cleared_history_returns_error_401_with_current_index() {
     let response = client.request("GET", "/v2/keys/many?wait=true&waitIndex=5", "");
     let body = response.json();
     assert_eq!(
-        (
-            response.status,
-            body["errorCode"].as_u64(),
-            body["index"].as_u64()
-        ),
+        (response.status, body["errorCode"].as_u64(), body["index"].as_u64()),
         (400, Some(401), Some(1_013))
     );
     assert_eq!(body["cause"], "the requested history has been cleared [14/5]");
@@ -138,9 +118,7 @@ fn client_disconnect_closes_watch() {
         .collect();
     assert_eq!(watchers(&server), Some(10));
     drop(polls);
-    wait_until("the watches to close", || {
-        (watchers(&server) == Some(0)).then_some(())
-    });
+    wait_until("the watches to close", || (watchers(&server) == Some(0)).then_some(()));
 }
 
 #[test]

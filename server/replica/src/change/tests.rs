@@ -37,10 +37,7 @@ fn add_learner(id: u64, url: &str) -> Change {
 #[test]
 fn validates_additions() {
     let all = [1, 2, 3, 4];
-    assert_eq!(
-        validate(&add_learner(5, "http://e:1"), &membership(), &all, 0),
-        Ok(())
-    );
+    assert_eq!(validate(&add_learner(5, "http://e:1"), &membership(), &all, 0), Ok(()));
     for (id, url, error) in [
         (9, "http://e:1", ChangeError::Removed { id: 9 }),
         (4, "http://e:1", ChangeError::Exists { id: 4 }),
@@ -54,18 +51,10 @@ fn validates_additions() {
         ),
         (5, &"x".repeat(2_000), ChangeError::TooLarge { id: 5 }),
     ] {
-        assert_eq!(
-            validate(&add_learner(id, url), &membership(), &all, 0),
-            Err(error)
-        );
+        assert_eq!(validate(&add_learner(id, url), &membership(), &all, 0), Err(error));
     }
     let many: Vec<u64> = (1..=MAX_MEMBERS as u64).collect();
-    let full = validate(
-        &add_learner(99, "http://e:1"),
-        &Membership::bootstrap(&many),
-        &all,
-        0,
-    );
+    let full = validate(&add_learner(99, "http://e:1"), &Membership::bootstrap(&many), &all, 0);
     assert_eq!(full, Err(ChangeError::TooMany { limit: MAX_MEMBERS }));
 }
 
@@ -78,19 +67,13 @@ fn validates_promotions() {
         matched: 899,
         needed: 900,
     };
-    assert_eq!(
-        validate(&promote(4), &membership(), &[1, 2, 4], 899),
-        Err(lagging)
-    );
+    assert_eq!(validate(&promote(4), &membership(), &[1, 2, 4], 899), Err(lagging));
     let inactive = ChangeError::NotCaughtUp {
         id: 4,
         matched: 1_000,
         needed: 900,
     };
-    assert_eq!(
-        validate(&promote(4), &membership(), &[1, 2, 3], 1_000),
-        Err(inactive)
-    );
+    assert_eq!(validate(&promote(4), &membership(), &[1, 2, 3], 1_000), Err(inactive));
     let voter = Err(ChangeError::NotALearner { id: 2 });
     assert_eq!(validate(&promote(2), &membership(), &[1, 2, 3], 1_000), voter);
     let unknown = Err(ChangeError::Unknown { id: 7 });
@@ -129,10 +112,7 @@ fn validates_replacements_and_updates() {
     let no_voter = Err(ChangeError::NotAVoter { id: 4 });
     assert_eq!(validate(&replace(4, 4), &membership(), &[1, 2, 4], 900), no_voter);
     let no_learner = Err(ChangeError::NotALearner { id: 2 });
-    assert_eq!(
-        validate(&replace(3, 2), &membership(), &[1, 2, 4], 900),
-        no_learner
-    );
+    assert_eq!(validate(&replace(3, 2), &membership(), &[1, 2, 4], 900), no_learner);
     let lagging = Err(ChangeError::NotCaughtUp {
         id: 4,
         matched: 1,
@@ -168,9 +148,7 @@ fn entries_round_trip_and_reject_truncation() {
         let entry = encode(origin, &change, &membership());
         assert_eq!(membership_change(&entry), Some(Some(change.clone())));
         let Ok(ConfEntry::Change {
-            origin: found,
-            before,
-            ..
+            origin: found, before, ..
         }) = decode(&entry)
         else {
             panic!("{entry:?} does not decode");

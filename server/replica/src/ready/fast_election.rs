@@ -54,9 +54,7 @@ impl Consensus {
 
     /// The time of this member's next scheduled fast campaign.
     pub(crate) fn next_campaign_at(&self) -> Option<Millis> {
-        self.fast_election
-            .as_ref()
-            .map(|schedule| schedule.next_campaign_at)
+        self.fast_election.as_ref().map(|schedule| schedule.next_campaign_at)
     }
 
     /// Campaigns if there is still no leader and this member's slot has come.

@@ -26,9 +26,7 @@ impl Consensus {
     pub(crate) fn may_change(&self, applied: u64) -> Result<(), ChangeError> {
         let status = self.status(applied);
         if !self.is_leader() {
-            return Err(ChangeError::NotLeader {
-                leader: status.leader,
-            });
+            return Err(ChangeError::NotLeader { leader: status.leader });
         }
         if !status.ready {
             return Err(ChangeError::NotReady);
@@ -112,20 +110,13 @@ impl Consensus {
     pub(super) fn is_leaving(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
         let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);
-        self.is_leader()
-            && (is_outgoing || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
+        self.is_leader() && (is_outgoing || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
     }
 
     /// The other voter with the highest match index.
     pub(crate) fn most_up_to_date_voter(&self) -> Option<u64> {
-        let others = self
-            .membership
-            .voters
-            .iter()
-            .filter(|id| **id != self.node.raft.id);
-        others
-            .copied()
-            .max_by_key(|id| (self.matched(*id), u64::MAX - *id))
+        let others = self.membership.voters.iter().filter(|id| **id != self.node.raft.id);
+        others.copied().max_by_key(|id| (self.matched(*id), u64::MAX - *id))
     }
 
     /// Starts a best-effort leadership transfer.

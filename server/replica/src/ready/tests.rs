@@ -69,12 +69,7 @@ fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
 }
 
 /// Steps an append from the leader in term 1; returns the index and commit of each response.
-fn append_responses(
-    consensus: &mut Consensus,
-    index: u64,
-    entries: Vec<Entry>,
-    commit: u64,
-) -> Vec<(u64, u64)> {
+fn append_responses(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u64) -> Vec<(u64, u64)> {
     let mut message = Message {
         from: 1,
         to: 2,

@@ -45,11 +45,7 @@ impl Replica {
         {
             Some((_, store)) => {
                 let store = Box::new(store.clone());
-                self.effects.push(Effect::SendSnapshot {
-                    message,
-                    index,
-                    store,
-                });
+                self.effects.push(Effect::SendSnapshot { message, index, store });
             }
             None => self.consensus.report_snapshot(message.to, index, false),
         }
@@ -68,8 +64,7 @@ impl Replica {
         self.consensus.applied(meta.index);
         self.snapshots.record_installed(meta.index);
         self.effects.push(Effect::Compact { through: meta.index });
-        self.watches
-            .catch_up(previous_index, &self.store, &mut self.effects);
+        self.watches.catch_up(previous_index, &self.store, &mut self.effects);
         for id in self.pending.drain_through(meta.index) {
             self.reply(id, Err(ReplyError::Unknown));
         }
@@ -104,10 +99,9 @@ impl Replica {
             self.consensus.log_mut().compact(unneeded);
             log_in = LogStorage::Files;
         }
-        let due = self.snapshots.start_if_due(
-            self.applied,
-            log_in.snapshot_threshold(self.store.v3().stored_bytes()),
-        );
+        let due = self
+            .snapshots
+            .start_if_due(self.applied, log_in.snapshot_threshold(self.store.v3().stored_bytes()));
         let wanted = self.consensus.log().take_snapshot_request() && self.applied > 0;
         if !due && !wanted {
             return;
@@ -129,9 +123,7 @@ impl Replica {
             });
         }
         if wanted {
-            self.consensus
-                .log_mut()
-                .set_latest_snapshot(meta, self.store.clone());
+            self.consensus.log_mut().set_latest_snapshot(meta, self.store.clone());
         }
     }
 }

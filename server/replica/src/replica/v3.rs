@@ -46,8 +46,7 @@ impl Replica {
     /// Steps the leader's `MsgReadIndexResp`.
     pub(super) fn step_read_index_response(&mut self, mut response: Message) {
         if let [context, ttls] = response.entries.as_slice() {
-            self.reads
-                .set_ttls(&context.data, leases::decode_ttls(&ttls.data));
+            self.reads.set_ttls(&context.data, leases::decode_ttls(&ttls.data));
         }
         response.entries.truncate(1);
         self.consensus.step(response);

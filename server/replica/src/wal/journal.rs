@@ -22,8 +22,7 @@ const SEAL_BYTES: usize = HEADER_BYTES;
 const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
 
 /// Supplies the next preallocated segment; if none can be created in time, the write that needs it fails.
-type SegmentSupplier<'a, F> =
-    dyn FnMut() -> Result<SpareSegment<<F as Files>::File>, <F as Files>::Error> + 'a;
+type SegmentSupplier<'a, F> = dyn FnMut() -> Result<SpareSegment<<F as Files>::File>, <F as Files>::Error> + 'a;
 
 /// The open WAL of a running member.
 #[derive(Debug)]
@@ -179,11 +178,7 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    fn write_batch(
-        &mut self,
-        next_segment: &mut SegmentSupplier<'_, F>,
-        records: &[Record],
-    ) -> Result<(), F::Error> {
+    fn write_batch(&mut self, next_segment: &mut SegmentSupplier<'_, F>, records: &[Record]) -> Result<(), F::Error> {
         let size: usize = records.iter().map(Record::disk_size).sum();
         if !self.current.is_empty() && self.current.offset + size + SEAL_BYTES > self.segment_bytes {
             self.roll(next_segment)?;

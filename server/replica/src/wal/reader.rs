@@ -23,12 +23,7 @@ pub struct OpenedJournal<F: Files> {
 }
 
 /// Opens the WAL in `dir`. It may be missing only for a new (`fresh`) member.
-pub fn open<F: Files>(
-    files: F,
-    dir: &Path,
-    segment_bytes: u64,
-    fresh: bool,
-) -> Result<OpenedJournal<F>, F::Error> {
+pub fn open<F: Files>(files: F, dir: &Path, segment_bytes: u64, fresh: bool) -> Result<OpenedJournal<F>, F::Error> {
     // Remove a partially created segment left by a previous run.
     files.remove(&dir.join(TEMP_SEGMENT_NAME))?;
     let mut reader = Reader::new(&files, dir, segment_bytes);

@@ -128,10 +128,7 @@ pub fn write(out: &mut Vec<u8>, record: &Record, position: &RecordPosition) {
     let length = u32::try_from(record.data.len()).expect("an entry is bounded far below 4 GiB");
     let padding = record.data.len().next_multiple_of(ALIGN) - record.data.len();
     let initial = initial_crc(position.seed, position.offset);
-    let data_crc = crc32c::crc32c_append(
-        crc32c::crc32c_append(initial, &record.data),
-        &[0; ALIGN][..padding],
-    );
+    let data_crc = crc32c::crc32c_append(crc32c::crc32c_append(initial, &record.data), &[0; ALIGN][..padding]);
     out.extend_from_slice(&[0; 4]);
     let flags = if position.last { FLAG_LAST } else { 0 };
     for number in [data_crc, length, position.synced, record.kind.code(), flags] {

@@ -44,9 +44,7 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
 ) -> Result<Recovered, F::Error> {
     let (snapshot, suffix) = select_snapshot::<F, I>(journal.dir(), &mut replay, snapshots)?;
     let mut hard_state = replay.hard_state;
-    let (index, term) = snapshot
-        .as_ref()
-        .map_or((0, 0), |(meta, _)| (meta.index, meta.term));
+    let (index, term) = snapshot.as_ref().map_or((0, 0), |(meta, _)| (meta.index, meta.term));
     let last = suffix.entries.last().map_or(index, |entry| entry.index);
     if hard_state.commit > last {
         let reason = "committed entries are missing at the end of the log";
@@ -84,19 +82,14 @@ fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
             }
             Err(error) if I::is_fatal(&error) => return Err(error),
             Err(error) => {
-                tracing::error!(
-                    error = &error as &dyn std::error::Error,
-                    "a snapshot cannot be read"
-                );
+                tracing::error!(error = &error as &dyn std::error::Error, "a snapshot cannot be read");
                 unreadable.push((position, error));
             }
         }
     }
     let mut suffix = replay.suffix_after(newest.as_ref().map(|(meta, _)| meta));
     if suffix.is_err()
-        && let Some(salvaged) = unreadable
-            .iter()
-            .find_map(|(position, _)| snapshots.salvage(*position))
+        && let Some(salvaged) = unreadable.iter().find_map(|(position, _)| snapshots.salvage(*position))
         && let Ok(after) = replay.suffix_after(Some(&salvaged.0))
     {
         unreadable.retain(|(position, _)| *position > (salvaged.0.index, salvaged.0.term));

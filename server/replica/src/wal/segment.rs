@@ -50,9 +50,7 @@ pub fn number(path: &Path) -> Option<u64> {
 pub fn is_blank(bytes: &[u8]) -> bool {
     // Comparing slices is faster than comparing byte by byte.
     static ZEROS: [u8; 4096] = [0; 4096];
-    bytes
-        .chunks(ZEROS.len())
-        .all(|chunk| chunk == &ZEROS[..chunk.len()])
+    bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
 /// Validates a segment header and returns the checksum seed.

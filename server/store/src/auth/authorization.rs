@@ -66,9 +66,7 @@ impl Auth {
                 name,
                 password_fingerprint: password,
             } => {
-                let user = self
-                    .user(name)
-                    .filter(|user| fingerprint_password(user) == *password);
+                let user = self.user(name).filter(|user| fingerprint_password(user) == *password);
                 user.ok_or(Error::InvalidAuthToken)?
             }
         };
@@ -142,9 +140,7 @@ impl CallerPermissions<'_> {
         // Check each lease only once, since it may have many keys.
         let mut leases = BTreeSet::new();
         self.check_keys(txn, &mut leases)?;
-        leases
-            .into_iter()
-            .try_for_each(|id| self.check_lease(id, keyspace))
+        leases.into_iter().try_for_each(|id| self.check_lease(id, keyspace))
     }
 
     fn check_keys(&self, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), Error> {

@@ -1,8 +1,7 @@
 //! v2 changes to users and roles, with etcd's error messages. A rejected change has no effect.
 
 use super::{
-    Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT, Role,
-    User,
+    Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT, Role, User,
 };
 use crate::apply::{Applied, Store};
 use crate::error::{StoreError, code};
@@ -142,9 +141,7 @@ impl Auth {
             } => self.update_user(name, hash.as_deref(), grant, revoke),
             AuthChange::DeleteUser { name } => self.delete_user(name),
             AuthChange::CreateRole(role) => self.create_role(role),
-            AuthChange::UpdateRole { name, grant, revoke } => {
-                self.update_role(name, grant.as_ref(), revoke.as_ref())
-            }
+            AuthChange::UpdateRole { name, grant, revoke } => self.update_role(name, grant.as_ref(), revoke.as_ref()),
             AuthChange::DeleteRole { name } => self.delete_role(name),
             AuthChange::Enable => self.enable(),
             AuthChange::Disable if !self.enabled => conflict("already disabled"),

@@ -111,10 +111,7 @@ fn key_access_is_determined_by_roles() {
     assert!(root.auth().permits(&user, b"", Access::Write, true));
     let guest = store_with(vec![role("guest", &["/foo"], &[])]);
     assert!(guest.auth().permits_guest(b"/foo", Access::Read));
-    assert!(
-        !guest.auth().permits_guest(b"/foo", Access::Write)
-            && !guest.auth().permits_guest(b"/bar", Access::Read)
-    );
+    assert!(!guest.auth().permits_guest(b"/foo", Access::Write) && !guest.auth().permits_guest(b"/bar", Access::Read));
     assert!(!Auth::default().permits_guest(b"/foo", Access::Read));
 }
 
@@ -130,10 +127,7 @@ fn only_successful_changes_consume_indexes() {
     assert!(store.auth().is_enabled() && store.auth().role("guest").is_some());
     let name = "root".to_owned();
     let refused = change(&mut store, AuthChange::DeleteUser { name }).expect_err("on");
-    assert_eq!(
-        refused.cause,
-        "auth: Cannot delete root user while auth is enabled."
-    );
+    assert_eq!(refused.cause, "auth: Cannot delete root user while auth is enabled.");
     change(&mut store, AuthChange::Disable).expect("off");
     assert_eq!(store.index(), 8);
     assert!(store.auth().role("guest").is_some());

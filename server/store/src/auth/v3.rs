@@ -1,9 +1,7 @@
 //! Users and roles in the v3 API. They are shared with v2; a role has permissions on v3 key ranges in
 //! addition to its v2 key patterns.
 
-use super::{
-    Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, accounted_size, change,
-};
+use super::{Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, ROOT, Role, User, accounted_size, change};
 use crate::apply::Store;
 use crate::digest::{mix, mix_bytes};
 use berth_etcd3::auth::Permission;
@@ -184,9 +182,7 @@ impl Auth {
     }
 
     fn cloned_user(&self, name: &str) -> Result<User, Error> {
-        self.user(name)
-            .map(|user| User::clone(user))
-            .ok_or(Error::UserNotFound)
+        self.user(name).map(|user| User::clone(user)).ok_or(Error::UserNotFound)
     }
 
     fn save_v3_user(&mut self, user: User) -> Result<(), Error> {
@@ -202,12 +198,7 @@ impl Auth {
         if role != ROOT {
             self.permissions_of(role)?;
         }
-        let roles: BTreeSet<String> = user
-            .roles
-            .into_iter()
-            .flatten()
-            .chain([role.to_owned()])
-            .collect();
+        let roles: BTreeSet<String> = user.roles.into_iter().flatten().chain([role.to_owned()]).collect();
         user.roles = Some(roles.into_iter().collect());
         self.save_v3_user(user)
     }
@@ -250,12 +241,7 @@ impl Auth {
 
     fn permissions_without(&self, role: &str, other: &Permission) -> Result<Vec<Permission>, Error> {
         let differs = |each: &&Permission| each.key != other.key || each.range_end != other.range_end;
-        Ok(self
-            .permissions_of(role)?
-            .iter()
-            .filter(differs)
-            .cloned()
-            .collect())
+        Ok(self.permissions_of(role)?.iter().filter(differs).cloned().collect())
     }
 
     pub(super) fn set_permissions(&mut self, role: &str, list: Option<Vec<Permission>>) {

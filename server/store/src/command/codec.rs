@@ -12,9 +12,8 @@ const COMMAND_VERSION: u8 = 1;
 impl Command {
     /// Encodes the command for the log.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::with_capacity(
-            INITIAL_ENCODE_CAPACITY + self.kind.key().map_or(0, |key| key.as_bytes().len()),
-        );
+        let mut out =
+            Writer::with_capacity(INITIAL_ENCODE_CAPACITY + self.kind.key().map_or(0, |key| key.as_bytes().len()));
         out.byte(COMMAND_VERSION);
         out.varint(self.cluster_ms);
         write_kind(&mut out, &self.kind);
@@ -195,8 +194,5 @@ pub(crate) fn read_condition(from: &mut Reader<'_>) -> Result<Condition, CodecEr
     } else {
         None
     };
-    Ok(Condition {
-        prev_value,
-        prev_index,
-    })
+    Ok(Condition { prev_value, prev_index })
 }

@@ -49,11 +49,7 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
             out.varint(txn.encoded_len() as u64);
             txn.encode_raw(out.buffer());
         }
-        V3Write::LimitedTxn {
-            txn,
-            max_steps,
-            quota,
-        } => {
+        V3Write::LimitedTxn { txn, max_steps, quota } => {
             out.byte(LIMITED_TXN);
             out.bytes(&txn.encode_to_vec());
             out.varint(*max_steps);
@@ -181,8 +177,5 @@ pub(super) fn read_message<M: Message + Default>(from: &mut Reader<'_>) -> Resul
 }
 
 pub(super) fn read_token_key(from: &mut Reader<'_>) -> Result<TokenKey, CodecError> {
-    from.bytes()?
-        .try_into()
-        .map(TokenKey)
-        .map_err(|_| CodecError::Message)
+    from.bytes()?.try_into().map(TokenKey).map_err(|_| CodecError::Message)
 }

@@ -119,9 +119,7 @@ impl KeyspaceRestorer {
             }
             (TAG_TOKEN_KEY, Some(_)) => store.v3.token_key = Some(read_token_key(from)?),
             (TAG_LEARNER, Some(_)) => drop(store.v3.manual_learners.insert(from.varint()?)),
-            (TAG_LEASE, Some((builder, _))) => {
-                builder.lease(from.signed()?, from.signed()?, Some(from.varint()?))?
-            }
+            (TAG_LEASE, Some((builder, _))) => builder.lease(from.signed()?, from.signed()?, Some(from.varint()?))?,
             (TAG_VERSION, Some((builder, _))) => {
                 let order = u32::try_from(from.varint()?).map_err(|_| crate::codec::CodecError::Number)?;
                 builder.version(&read_message(from)?, order)?;

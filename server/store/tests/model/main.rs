@@ -9,8 +9,8 @@
 mod naive;
 
 use berth_store::{
-    Applied, Command, Condition, Event, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Store,
-    Transaction, WatchId, Watches, restore,
+    Applied, Command, Condition, Event, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Store, Transaction,
+    WatchId, Watches, restore,
 };
 use naive::{Naive, NaiveWatch, path};
 use proptest::prelude::*;
@@ -50,11 +50,7 @@ fn puts() -> impl Strategy<Value = Put> {
     let flags = (prop::bool::weighted(0.3), prop::bool::weighted(0.2));
     (keys(), values(), ttl, flags).prop_map(|(key, value, ttl, (dir, refresh))| {
         // The API allows no value with a refresh.
-        let value = if refresh {
-            berth_store::Value::default()
-        } else {
-            value
-        };
+        let value = if refresh { berth_store::Value::default() } else { value };
         Put {
             key,
             value,
@@ -67,10 +63,7 @@ fn puts() -> impl Strategy<Value = Put> {
 }
 
 fn conditions() -> impl Strategy<Value = Condition> {
-    (prop::option::of(values()), 0_u64..12).prop_map(|(prev_value, prev_index)| Condition {
-        prev_value,
-        prev_index,
-    })
+    (prop::option::of(values()), 0_u64..12).prop_map(|(prev_value, prev_index)| Condition { prev_value, prev_index })
 }
 
 fn kinds() -> impl Strategy<Value = Kind> {
@@ -121,9 +114,7 @@ fn writes() -> impl Strategy<Value = Kind> {
         1 => keys().prop_map(Some),
     ];
     (single_writes(), leases).prop_map(|(mut kind, lease)| {
-        if let Kind::Set(put) | Kind::Create(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) =
-            &mut kind
-        {
+        if let Kind::Set(put) | Kind::Create(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) = &mut kind {
             put.lease = lease;
         }
         kind
@@ -216,11 +207,7 @@ impl Run {
         assert_eq!(self.store.index(), self.model.index);
         assert_eq!(self.store.cluster_ms(), self.model.now);
         assert_eq!(self.store.next_deadline(), self.model.next_deadline());
-        assert_eq!(
-            view.get(&Key::root(), true).unwrap(),
-            before,
-            "a view must not change"
-        );
+        assert_eq!(view.get(&Key::root(), true).unwrap(), before, "a view must not change");
     }
 
     fn check_notifications(&mut self, applied: &Applied, events: &[(Event, naive::Entry)]) {
@@ -273,10 +260,7 @@ impl Run {
             RegisterOutcome::FromHistory(events) => {
                 assert!(!events.is_empty());
                 assert_eq!(
-                    events
-                        .iter()
-                        .map(|event| event.as_ref().clone())
-                        .collect::<Vec<_>>(),
+                    events.iter().map(|event| event.as_ref().clone()).collect::<Vec<_>>(),
                     past
                 );
             }
@@ -286,10 +270,7 @@ impl Run {
     }
 
     fn get(&self, key: &Key, recursive: bool) {
-        match (
-            self.store.view().get(key, recursive),
-            self.model.get(key, recursive),
-        ) {
+        match (self.store.view().get(key, recursive), self.model.get(key, recursive)) {
             (Ok(found), Ok(wanted)) => assert_eq!(found, wanted),
             (Err(error), Err((code, cause))) => assert_eq!((error.code, error.cause), (code, cause)),
             (found, wanted) => panic!("{key} gives {found:?}, not {wanted:?}"),

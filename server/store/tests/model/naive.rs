@@ -92,10 +92,7 @@ impl Entry {
     fn parent_of(&mut self, path: &[String], index: u64) -> &mut Entry {
         let mut entry = self;
         for name in &path[..path.len() - 1] {
-            entry = entry
-                .children
-                .entry(name.clone())
-                .or_insert_with(|| directory(index));
+            entry = entry.children.entry(name.clone()).or_insert_with(|| directory(index));
         }
         entry
     }
@@ -194,10 +191,7 @@ impl Naive {
     fn require(&self, requirement: &Requirement) -> Result<(), ModelError> {
         let path = path(&requirement.key);
         let found = self.root.find(&path);
-        let Condition {
-            prev_value,
-            prev_index,
-        } = &requirement.condition;
+        let Condition { prev_value, prev_index } = &requirement.condition;
         match found {
             Ok(_) if requirement.exists == Some(false) => Err((105, text(&path))),
             Err(_) if requirement.exists == Some(false) => Ok(()),
@@ -228,9 +222,7 @@ impl Naive {
                 self.create(path, put)?
             }
             Kind::Update(put) => self.update(Action::Update, put, None)?,
-            Kind::CompareAndSwap(put, condition) => {
-                self.update(Action::CompareAndSwap, put, Some(condition))?
-            }
+            Kind::CompareAndSwap(put, condition) => self.update(Action::CompareAndSwap, put, Some(condition))?,
             Kind::Delete { key, dir, recursive } => self.delete(&path(key), *dir, *recursive)?,
             Kind::CompareAndDelete { key, condition } => self.compare_and_delete(&path(key), condition)?,
             Kind::Tick => return Ok(self.tick()),
@@ -359,10 +351,7 @@ impl Naive {
         (entry.deadline, entry.lease) = (deadline, lease);
         let node = entry.event_node(&path);
         let name = path.last().unwrap().clone();
-        self.root
-            .parent_of(&path, self.index)
-            .children
-            .insert(name, entry);
+        self.root.parent_of(&path, self.index).children.insert(name, entry);
         self.root.renew(&path, deadline, false);
         let prev = old.map(|old| old.event_node(&path));
         Event {
@@ -375,12 +364,7 @@ impl Naive {
         }
     }
 
-    fn update(
-        &mut self,
-        action: Action,
-        put: &Put,
-        condition: Option<&Condition>,
-    ) -> Result<Event, ModelError> {
+    fn update(&mut self, action: Action, put: &Put, condition: Option<&Condition>) -> Result<Event, ModelError> {
         let path = path(&put.key);
         if path.is_empty() {
             return Err((107, "/".to_owned()));
@@ -395,12 +379,7 @@ impl Naive {
         let (deadline, lease) = self.deadline_and_lease(put);
         self.index += 1;
         let name = path.last().unwrap();
-        let entry = self
-            .root
-            .parent_of(&path, self.index)
-            .children
-            .get_mut(name)
-            .unwrap();
+        let entry = self.root.parent_of(&path, self.index).children.get_mut(name).unwrap();
         if let Some(value) = &mut entry.value {
             entry.modified = self.index;
             if !put.refresh {
@@ -443,11 +422,7 @@ impl Naive {
     fn compare_and_delete(&mut self, path: &[String], condition: &Condition) -> Result<Event, ModelError> {
         let old = self.root.find(path)?;
         let Some(value) = &old.value else {
-            let cause = if path.is_empty() {
-                String::new()
-            } else {
-                text(path)
-            };
+            let cause = if path.is_empty() { String::new() } else { text(path) };
             return Err((102, cause));
         };
         compare(condition, value, old.modified)?;

@@ -180,11 +180,7 @@ impl Clients {
             }
         }
         // Verify the last acknowledged values too, once all members are back.
-        for (at, slot) in slots
-            .iter()
-            .enumerate()
-            .filter(|(_, slot)| !slot.is_outcome_unknown)
-        {
+        for (at, slot) in slots.iter().enumerate().filter(|(_, slot)| !slot.is_outcome_unknown) {
             let key = format!("/soak/{client}/{at}-{}", slot.generation);
             until("the final read of a key", SETTLE_TIMEOUT, || {
                 self.check(&mut member, &key, slot.value).then_some(())
@@ -226,10 +222,7 @@ impl Clients {
                 none.then_some(())
             });
         }
-        ensure!(
-            self.acknowledged.load(Ordering::Relaxed) > 0,
-            "nothing was written"
-        );
+        ensure!(self.acknowledged.load(Ordering::Relaxed) > 0, "nothing was written");
         Ok(())
     }
 
@@ -238,9 +231,7 @@ impl Clients {
         let response = self
             .send(&mut 0, "PUT", &format!("/v2/keys{HEARTBEAT_KEY}"), "value=1")
             .context("the last write got no response")?;
-        response.json()["node"]["modifiedIndex"]
-            .as_u64()
-            .context("no index")
+        response.json()["node"]["modifiedIndex"].as_u64().context("no index")
     }
 }
 

@@ -62,11 +62,7 @@ impl Watches {
     /// A human-readable summary of the counters.
     pub(super) fn summary(&self) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        format!(
-            "{} events, {} watches opened",
-            count(&self.events),
-            count(&self.opened)
-        )
+        format!("{} events, {} watches opened", count(&self.events), count(&self.opened))
     }
 
     /// Waits until every watch has seen the last event.

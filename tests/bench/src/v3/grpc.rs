@@ -68,9 +68,7 @@ impl Connection {
 
 /// Runs a load on this thread. Its connections close when it returns.
 pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(load)
 }
 

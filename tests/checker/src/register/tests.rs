@@ -38,10 +38,7 @@ fn detects_stale_read() {
     assert_eq!(with(op(4, 5, Call::Read, found(7, 1))), Verdict::Violation);
     assert_eq!(with(op(2, 5, Call::Read, found(7, 1))), Verdict::Linearizable);
     assert_eq!(with(op(4, 5, Call::Read, found(8, 3))), Verdict::Violation);
-    assert_eq!(
-        with(op(4, 5, Call::Read, CallResult::Missing)),
-        Verdict::Violation
-    );
+    assert_eq!(with(op(4, 5, Call::Read, CallResult::Missing)), Verdict::Violation);
 }
 
 #[test]
@@ -64,10 +61,7 @@ fn detects_lost_write_and_double_swap() {
 fn an_operation_without_a_return_may_happen_late_or_never_but_not_undo_itself() {
     let open = op(0, NEVER, Call::Set(7), done(3, None));
     let read = |at, response| op(at, at + 1, Call::Read, response);
-    assert_eq!(
-        check(&[open, read(5, CallResult::Missing)]),
-        Verdict::Linearizable
-    );
+    assert_eq!(check(&[open, read(5, CallResult::Missing)]), Verdict::Linearizable);
     assert_eq!(check(&[open, read(5, found(7, 3))]), Verdict::Linearizable);
     let late = [open, read(5, CallResult::Missing), read(8, found(7, 3))];
     assert_eq!(check(&late), Verdict::Linearizable);
@@ -153,10 +147,7 @@ fn apply_call(call: Call, state: &mut Option<RegisterValue>, index: &mut u64) ->
     }
     *index += 1;
     *state = value.map(|value| cell((value, *index)));
-    CallResult::Done {
-        modified: *index,
-        prev,
-    }
+    CallResult::Done { modified: *index, prev }
 }
 
 #[test]

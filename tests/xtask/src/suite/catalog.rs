@@ -59,11 +59,7 @@ impl Program {
 
     fn list(self) -> anyhow::Result<Vec<Test>> {
         let output = self.command().args(["--list", "--format", "terse"]).output()?;
-        ensure!(
-            output.status.success(),
-            "{} lists no tests: {output:?}",
-            self.name
-        );
+        ensure!(output.status.success(), "{} lists no tests: {output:?}", self.name);
         let (text, program) = (String::from_utf8(output.stdout)?, Arc::new(self));
         let names = text.lines().filter_map(|line| line.strip_suffix(": test"));
         let test = |name: &str| Test {
@@ -106,9 +102,7 @@ impl Test {
 pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
     let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.
-    let has_warnings = messages
-        .iter()
-        .any(|message| message["message"]["level"] == "warning");
+    let has_warnings = messages.iter().any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
     let mut tests = Vec::new();
     for program in messages.iter().filter_map(Program::from_message) {

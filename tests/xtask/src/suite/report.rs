@@ -124,10 +124,7 @@ mod tests {
         let ignored = Outcome::from_output(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
         assert!(matches!(ignored, Outcome::Skipped(_)));
         for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned())] {
-            assert!(matches!(
-                Outcome::from_output(succeeded, output),
-                Outcome::Failed(_)
-            ));
+            assert!(matches!(Outcome::from_output(succeeded, output), Outcome::Failed(_)));
         }
     }
 }

@@ -99,10 +99,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) ->
             continue;
         }
         let Some((pid, succeeded, cpu)) = reap()? else {
-            for (pid, test) in running
-                .iter()
-                .filter(|(_, test)| test.started.elapsed() > timeout)
-            {
+            for (pid, test) in running.iter().filter(|(_, test)| test.started.elapsed() > timeout) {
                 println!("== {} timed out, killing it", test.name);
                 kill(*pid, Signal::SIGKILL)?;
             }
@@ -129,9 +126,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
         .join(format!("{}.log", name.replace("::", ".").replace('/', ".")));
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
-    command
-        .env("BERTH_TEST_CACHE", &shared.cache)
-        .env("PATH", &shared.path);
+    command.env("BERTH_TEST_CACHE", &shared.cache).env("PATH", &shared.path);
     if !schedule::is_in("built-in image", test) && !crate::is_full_run() {
         command.env("BERTH_TEST_BUILTIN_PROGRAM", SMALL_PROGRAM);
     }

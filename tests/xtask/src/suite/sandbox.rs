@@ -33,19 +33,13 @@ pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
         MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING,
     )?);
     std::io::copy(&mut File::open(program)?, &mut copy)?;
-    let seals = SealFlag::F_SEAL_SHRINK
-        | SealFlag::F_SEAL_GROW
-        | SealFlag::F_SEAL_SEAL
-        | SealFlag::F_SEAL_FUTURE_WRITE;
+    let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL | SealFlag::F_SEAL_FUTURE_WRITE;
     fcntl(&copy, FcntlArg::F_ADD_SEALS(seals))?;
     Ok(copy)
 }
 
 /// Runs `work` on a thread in a private mount namespace, plus the namespaces in `extra_flags`.
-fn isolated<T: Send>(
-    extra_flags: CloneFlags,
-    work: impl FnOnce() -> anyhow::Result<T> + Send,
-) -> anyhow::Result<T> {
+fn isolated<T: Send>(extra_flags: CloneFlags, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
     let inside = || {
         unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot create namespaces")?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
@@ -55,10 +49,7 @@ fn isolated<T: Send>(
 }
 
 /// Runs `work` in a mount namespace where the unpacked servers appear to be installed.
-pub(super) fn with_servers<T: Send>(
-    dir: &Path,
-    work: impl FnOnce() -> anyhow::Result<T> + Send,
-) -> anyhow::Result<T> {
+pub(super) fn with_servers<T: Send>(dir: &Path, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
     fs::create_dir_all(NETNS_DIR)?;
     fs::create_dir_all(TMPFS_DIR)?;
     isolated(CloneFlags::empty(), || {
@@ -72,13 +63,7 @@ pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
     isolated(CloneFlags::CLONE_NEWNET, || {
         // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
         // mounts over to the new one.
-        mount(
-            Some(CGROUPS),
-            NETNS_DIR,
-            NONE,
-            MsFlags::MS_BIND | MsFlags::MS_REC,
-            NONE,
-        )?;
+        mount(Some(CGROUPS), NETNS_DIR, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
         nix::mount::umount2("/sys", nix::mount::MntFlags::MNT_DETACH)?;
         mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NONE)?;
         mount(Some(NETNS_DIR), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;

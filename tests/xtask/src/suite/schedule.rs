@@ -64,11 +64,7 @@ pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
     for (line, prefix) in SECTIONS.values().flatten() {
         let is_used = names.iter().any(|name| name.starts_with(prefix));
-        ensure!(
-            is_used,
-            "tests/schedule.txt:{}: no test begins with {prefix}",
-            line + 1
-        );
+        ensure!(is_used, "tests/schedule.txt:{}: no test begins with {prefix}", line + 1);
     }
     Ok(())
 }
@@ -171,10 +167,7 @@ mod tests {
             next(&mut queue(&programs), &[Group::Election], 0.0),
             Some(Group::Election)
         );
-        assert_eq!(
-            next(&mut queue(&programs), &[Group::Heavy], 0.0),
-            Some(Group::Heavy)
-        );
+        assert_eq!(next(&mut queue(&programs), &[Group::Heavy], 0.0), Some(Group::Heavy));
         assert_eq!(next(&mut queue(&programs[..1]), &[Group::Election], 0.0), None);
         assert_eq!(next(&mut queue(&programs), &[Group::Heavy; 2], 0.0), None);
     }
@@ -196,9 +189,8 @@ mod tests {
 
     #[test]
     fn a_busy_machine_gets_fewer_tests_but_never_none() {
-        let starts = |running: usize, load: f32| {
-            next(&mut queue(&["cli"]), &vec![Group::Waiting; running], load).is_some()
-        };
+        let starts =
+            |running: usize, load: f32| next(&mut queue(&["cli"]), &vec![Group::Waiting; running], load).is_some();
         assert!(starts(23, 1.0) && !starts(24, 1.0));
         assert!(starts(2, 50.0) && !starts(3, 50.0));
     }

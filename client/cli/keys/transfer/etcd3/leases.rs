@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_etcd3::lease::{
-    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use berth_etcd3::{Done, Empty};
 use berth_sdk::{EtcdClient, V3Error};
@@ -52,19 +51,14 @@ impl LeaseMirror {
 
     /// Ensures that these leases exist in the target store. Returns those that have expired in etcd.
     pub(super) async fn copy(&self, ids: impl Iterator<Item = i64>) -> anyhow::Result<BTreeSet<i64>> {
-        let new: BTreeSet<i64> = ids
-            .filter(|id| *id != 0 && !self.due().contains_key(id))
-            .collect();
+        let new: BTreeSet<i64> = ids.filter(|id| *id != 0 && !self.due().contains_key(id)).collect();
         self.sync_leases(new).await
     }
 
     /// Copies all of etcd's leases, including those without keys.
     pub(super) async fn copy_all(&self) -> anyhow::Result<()> {
         let request = Empty {};
-        let all = self
-            .source
-            .call::<LeaseLeasesResponse>("lease/leases", &request)
-            .await;
+        let all = self.source.call::<LeaseLeasesResponse>("lease/leases", &request).await;
         let all = all.context("cannot list the leases of etcd")?;
         self.copy(all.leases.iter().map(|lease| lease.id)).await.map(drop)
     }

@@ -47,10 +47,7 @@ impl SourceEtcd {
             Ok::<_, Failure>(Credentials { name, password })
         });
         Ok(Self {
-            client: client
-                .with_tls(tls)
-                .with_limit(REQUEST_TIMEOUT)
-                .keeping_connections(),
+            client: client.with_tls(tls).with_limit(REQUEST_TIMEOUT).keeping_connections(),
             user: user.transpose()?,
             token: Arc::default(),
         })
@@ -63,9 +60,7 @@ impl SourceEtcd {
         };
         let token = match self.client.v3("auth/authenticate", user).await {
             Ok(AuthenticateResponse { token, .. }) => Some(token),
-            Err(V3Error::Status { message, .. }) if message.ends_with("authentication is not enabled") => {
-                None
-            }
+            Err(V3Error::Status { message, .. }) if message.ends_with("authentication is not enabled") => None,
             Err(error) => return Err(error),
         };
         let auth_enabled = token.is_some();
@@ -94,9 +89,7 @@ impl SourceEtcd {
     pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
         let response = self.call::<RangeResponse>("kv/range", &probe()).await;
         let hint = match &response {
-            Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => {
-                " without --etcd-user"
-            }
+            Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => " without --etcd-user",
             Ok(_) | Err(_) => "",
         };
         let response = response.with_context(|| format!("cannot read from etcd{hint}"))?;
@@ -104,11 +97,7 @@ impl SourceEtcd {
     }
 
     /// The next response of a watch on all keys. Opens the watch at revision `from` if needed, and drops it on error.
-    pub(super) async fn changes(
-        &self,
-        watch: &mut Option<V3Stream>,
-        from: i64,
-    ) -> Result<WatchResponse, V3Error> {
+    pub(super) async fn changes(&self, watch: &mut Option<V3Stream>, from: i64) -> Result<WatchResponse, V3Error> {
         let stream = match watch {
             Some(stream) => stream,
             None => {

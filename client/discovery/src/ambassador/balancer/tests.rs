@@ -46,10 +46,7 @@ fn picks_instance_with_fewest_connections() {
     let balancer = balancer(&services(&TWO), PortRule::Exactly(80));
     let (first, one) = picked(&balancer);
     let (second, other) = picked(&balancer);
-    assert_eq!(
-        (first.as_str(), second.as_str()),
-        ("10.0.0.1:80", "a.example.:8000")
-    );
+    assert_eq!((first.as_str(), second.as_str()), ("10.0.0.1:80", "a.example.:8000"));
     drop(other);
     for _ in 0..3 {
         assert_eq!(picked(&balancer).0, second, "the first still has a connection");
@@ -81,10 +78,7 @@ fn port_rule_matches_container_port() {
         (PortRule::Preferred(0), Some("10.0.0.1:8000")),
     ] {
         let found = balancer(&services, port).pick(&BTreeSet::new());
-        assert_eq!(
-            found.map(|lease| lease.address().to_string()).as_deref(),
-            expected
-        );
+        assert_eq!(found.map(|lease| lease.address().to_string()).as_deref(), expected);
     }
 }
 
@@ -101,15 +95,9 @@ fn deregistered_instance_is_drained_only_if_another_exists() {
         "there is no other"
     );
     register(&services, &[("80-tcp", "10.0.0.2:80")]);
-    assert!(
-        balancer.close_drained(later).is_some() && !is_cut(),
-        "still draining"
-    );
+    assert!(balancer.close_drained(later).is_some() && !is_cut(), "still draining");
     register(&services, &TWO[..1]);
-    assert!(
-        balancer.close_drained(at_once).is_none() && !is_cut(),
-        "it is back"
-    );
+    assert!(balancer.close_drained(at_once).is_none() && !is_cut(), "it is back");
     register(&services, &[("80-tcp", "10.0.0.2:80")]);
     assert!(balancer.close_drained(at_once).is_none() && is_cut());
     drop(lease);

@@ -83,9 +83,7 @@ async fn instance() -> (TcpListener, SocketAddr) {
 /// An address that refuses connections for as long as the returned socket is held.
 fn closed_port() -> (TcpSocket, SocketAddr) {
     let socket = TcpSocket::new_v4().expect("a socket");
-    socket
-        .bind("127.0.0.1:0".parse().expect("an address"))
-        .expect("bound");
+    socket.bind("127.0.0.1:0".parse().expect("an address")).expect("bound");
     let at = socket.local_addr().expect("an address");
     (socket, at)
 }
@@ -115,10 +113,7 @@ async fn half_closed_connections_keep_relaying_and_shutdown_waits() {
     service.write_all(b"answer").await.expect("still open");
     drop(service);
     assert_eq!(text(&mut client).await, "answer");
-    timeout(TIMEOUT, fixture.task)
-        .await
-        .expect("in time")
-        .expect("ended");
+    timeout(TIMEOUT, fixture.task).await.expect("in time").expect("ended");
 }
 
 #[tokio::test]

@@ -122,12 +122,7 @@ fn diff_is_written_in_one_batch_per_container() {
             "api/80-tcp=a@A",
             "C: api/80 a>c, _instances/C ->c",
         ),
-        (
-            "a freed primary key",
-            "two+api=b@B",
-            two,
-            "B: api/80 ->b, api/80.B b>-",
-        ),
+        ("a freed primary key", "two+api=b@B", two, "B: api/80 ->b, api/80.B b>-"),
         (
             "keys of an older engine",
             "one=a@A",
@@ -201,12 +196,7 @@ fn keys_are_not_leased_without_lease_support() {
 #[test]
 fn applying_planned_writes_converges() {
     let mut state = known_keys("api/80-tcp=x", true);
-    for containers in [
-        "one+api=a@A",
-        "one+api=a@A two+api=b@B api=c@C",
-        "two+api=d@B",
-        "",
-    ] {
+    for containers in ["one+api=a@A", "one+api=a@A two+api=b@B api=c@C", "two+api=d@B", ""] {
         let wanted = wanted(containers);
         for batch in plan_writes(&wanted, &state) {
             for write in &batch.writes {

@@ -51,9 +51,7 @@ fn oversized_label_does_not_drop_other_labels() {
     let truncated = document(&web, None);
     assert_eq!(truncated.ports.len(), 1000);
     assert!(
-        truncated
-            .reason
-            .starts_with("of its 1060 ports only 1000 are told"),
+        truncated.reason.starts_with("of its 1060 ports only 1000 are told"),
         "{}",
         truncated.reason
     );

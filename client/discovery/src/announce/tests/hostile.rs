@@ -39,9 +39,7 @@ fn hostile_containers() -> Vec<Registration> {
             hostile.labels.insert(setting.to_owned(), text.to_owned());
             containers.push(hostile.clone());
             hostile.labels.clear();
-            hostile
-                .service_variables
-                .insert(setting.to_owned(), text.to_owned());
+            hostile.service_variables.insert(setting.to_owned(), text.to_owned());
             hostile.reason = text.to_owned();
             containers.push(hostile);
         }
@@ -126,20 +124,12 @@ fn traefik_layout_writes_servers_and_rules() {
         network: "",
     };
     let keys = |web: &Registration| -> Vec<String> {
-        let keys = own_keys(
-            std::slice::from_ref(web),
-            &[RegistryLayout::Traefik],
-            host_settings,
-        );
+        let keys = own_keys(std::slice::from_ref(web), &[RegistryLayout::Traefik], host_settings);
         let keys = keys.into_iter().map(|own| format!("{}={}", own.key, own.value));
-        keys.map(|key| key.replace(&web.container_id[..12], "ID"))
-            .collect()
+        keys.map(|key| key.replace(&web.container_id[..12], "ID")).collect()
     };
     let server = "/traefik/backends/web/servers/ID-80-tcp";
-    let mut wanted = vec![
-        format!("{server}/url=http://10.0.0.2:80"),
-        format!("{server}/weight=1"),
-    ];
+    let mut wanted = vec![format!("{server}/url=http://10.0.0.2:80"), format!("{server}/weight=1")];
     assert_eq!(keys(&web), wanted);
     web.labels.extend([rule]);
     let frontend = "/traefik/frontends/ID-80-tcp";

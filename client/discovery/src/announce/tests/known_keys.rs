@@ -38,14 +38,8 @@ fn with_owned_keys(keys: &[(&str, &str)]) -> KnownKeys {
 
 /// Formats keys as `KEY=VALUE`, prefixing this engine's keys with `*`.
 fn format_keys(known: &KnownKeys) -> String {
-    let ours = known
-        .ours
-        .iter()
-        .map(|(key, ours)| format!("*{key}={}", ours.value));
-    let others = known
-        .others
-        .iter()
-        .map(|(key, other)| format!("{key}={}", other.value));
+    let ours = known.ours.iter().map(|(key, ours)| format!("*{key}={}", ours.value));
+    let others = known.others.iter().map(|(key, other)| format!("{key}={}", other.value));
     ours.chain(others).collect::<Vec<_>>().join(" ")
 }
 
@@ -127,31 +121,10 @@ fn write_with_lost_response_is_verified() {
 #[test]
 fn only_relevant_watch_events_wake_the_announcer() {
     for (description, key, index, value, wakes, after) in [
-        (
-            "its own write",
-            PRIMARY_KEY,
-            5,
-            Some("a"),
-            false,
-            "*/s/api/80-tcp=a",
-        ),
-        (
-            "a stale write",
-            PRIMARY_KEY,
-            4,
-            Some("x"),
-            false,
-            "*/s/api/80-tcp=a",
-        ),
+        ("its own write", PRIMARY_KEY, 5, Some("a"), false, "*/s/api/80-tcp=a"),
+        ("a stale write", PRIMARY_KEY, 4, Some("x"), false, "*/s/api/80-tcp=a"),
         ("a stale delete", PRIMARY_KEY, 4, None, false, "*/s/api/80-tcp=a"),
-        (
-            "a manual write",
-            PRIMARY_KEY,
-            6,
-            Some("x"),
-            true,
-            "/s/api/80-tcp=x",
-        ),
+        ("a manual write", PRIMARY_KEY, 6, Some("x"), true, "/s/api/80-tcp=x"),
         ("a delete", PRIMARY_KEY, 6, None, true, ""),
         ("a recursive delete", "/s", 6, None, true, ""),
         (

@@ -72,10 +72,7 @@ impl RealStore {
     }
 
     pub(super) async fn set(&self, key: &str, value: &str) {
-        let written = self
-            .client
-            .set(key, value, &berth_sdk::SetOptions::default())
-            .await;
+        let written = self.client.set(key, value, &berth_sdk::SetOptions::default()).await;
         written.expect("a key");
     }
 
@@ -127,18 +124,12 @@ async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>)
 async fn request(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut request = Vec::new();
     loop {
-        stream
-            .read_buf(&mut request)
-            .await
-            .ok()
-            .filter(|read| *read > 0)?;
+        stream.read_buf(&mut request).await.ok().filter(|read| *read > 0)?;
         let text = String::from_utf8_lossy(&request).to_lowercase();
         let Some((headers, body)) = text.split_once("\r\n\r\n") else {
             continue;
         };
-        let length = headers
-            .lines()
-            .find_map(|line| line.strip_prefix("content-length: "));
+        let length = headers.lines().find_map(|line| line.strip_prefix("content-length: "));
         if body.len() >= length?.parse::<usize>().ok()? {
             return Some(request);
         }
@@ -174,29 +165,17 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
         .map(|at| container(&format!("c{at}"), &format!("10.0.1.{at}")))
         .collect();
     harness.set_containers(&many);
-    store
-        .wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80"))
-        .await;
+    store.wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80")).await;
     store.wait_for_value(WEB, None).await;
     // Use a key with a longer TTL than the registrations as a timer.
     let clock = berth_sdk::SetOptions {
         ttl: Some(4),
         ..berth_sdk::SetOptions::default()
     };
-    let before = store
-        .client
-        .set("/clock", "x", &clock)
-        .await
-        .expect("a clock")
-        .index;
+    let before = store.client.set("/clock", "x", &clock).await.expect("a clock").index;
     store.wait_for_value("/clock", None).await;
     assert!(store.value("/services/c41/80-tcp").await.is_some());
-    let after = store
-        .client
-        .set("/clock", "x", &clock)
-        .await
-        .expect("a clock")
-        .index;
+    let after = store.client.set("/clock", "x", &clock).await.expect("a clock").index;
     assert!(after - before < 40, "{} writes for 40 containers", after - before);
     harness.stop().await;
     assert_eq!(store.get("/services/c41").await, None);
@@ -232,9 +211,7 @@ async fn host_returning_after_expiry_gets_secondary_key() {
     // The primary key is handed over atomically, and the new owner adopts it.
     replacement.stop().await;
     store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
-    store
-        .wait_for_value(&format!("{WEB}.{}", short_id(&old)), None)
-        .await;
+    store.wait_for_value(&format!("{WEB}.{}", short_id(&old)), None).await;
     late.stop().await;
     store.shutdown().await;
 }
@@ -254,12 +231,7 @@ async fn engine_with_copied_data_directory_gets_own_lease() {
         .wait_for_value("/services/other/80-tcp", Some("10.0.1.2:80"))
         .await;
     store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
-    let leases = || async {
-        store
-            .get("/_berth/leases")
-            .await
-            .map_or(0, |leases| leases.nodes.len())
-    };
+    let leases = || async { store.get("/_berth/leases").await.map_or(0, |leases| leases.nodes.len()) };
     let deadline = Instant::now() + TIMEOUT;
     while leases().await != 2 {
         assert!(Instant::now() < deadline, "no lease for each");
@@ -293,10 +265,7 @@ async fn switches_to_transactions_once_store_supports_them() {
     // The key is now attached to the lease: it is deleted with the lease and then registered again.
     let leases = store.get("/_berth/leases").await.expect("a lease").nodes;
     harness.announcer.abort();
-    let deleted = store
-        .client
-        .delete(&leases[0].key, &DeleteOptions::default())
-        .await;
+    let deleted = store.client.delete(&leases[0].key, &DeleteOptions::default()).await;
     deleted.expect("the lease");
     store.wait_for_value(WEB, None).await;
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
@@ -312,9 +281,7 @@ async fn recovers_from_lost_responses_and_external_writes() {
     let keys_path = KeysPath::new("hands");
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     harness.set_containers(&[container("one", "10.0.0.2")]);
-    store
-        .wait_for_value("/services/one/80-tcp", Some("10.0.0.2:80"))
-        .await;
+    store.wait_for_value("/services/one/80-tcp", Some("10.0.0.2:80")).await;
     store.mode.store(DROP_ONE_RESPONSE, Ordering::SeqCst);
     let mut web = container("web", "10.0.0.3");
     harness.set_containers(std::slice::from_ref(&web));

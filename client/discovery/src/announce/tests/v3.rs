@@ -156,15 +156,9 @@ async fn fenced_off_container_is_not_written_to_v3() {
         fences,
         registered: watch::Sender::new(None),
     };
-    let announcer = Announcer::new(
-        store.client.clone(),
-        "services",
-        3,
-        None,
-        RegisteredKeys::in_memory(),
-    )
-    .with_layouts(vec![RegistryLayout::Skydns])
-    .with_fencing(Some(fencing));
+    let announcer = Announcer::new(store.client.clone(), "services", 3, None, RegisteredKeys::in_memory())
+        .with_layouts(vec![RegistryLayout::Skydns])
+        .with_fencing(Some(fencing));
     let (_running, running) = watch::channel(Arc::new(two_containers().map(Arc::new).to_vec()));
     let (stop, stopped) = oneshot::channel();
     let announcer = tokio::spawn(announcer.run(running, stopped));

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use berth_etcd3::Done;
 use berth_etcd3::kv::{Compare, CompareTarget, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use berth_etcd3::lease::{
-    LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
+use berth_etcd3::lease::{LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use berth_sdk::{EtcdClient, V3Error};
 
 /// Maximum keys per transaction. The store allows 128 operations, including those of nested transactions.
@@ -106,14 +104,10 @@ impl LeasedKeys {
 
     /// The puts and deletes needed to reach the desired state, sorted by key.
     fn writes<'a>(&self, wanted: &DesiredValues<'a>) -> Vec<Write<'a>> {
-        let is_current =
-            |key: &str, value: &str| self.written.get(key).and_then(Option::as_deref) == Some(value);
+        let is_current = |key: &str, value: &str| self.written.get(key).and_then(Option::as_deref) == Some(value);
         let puts = wanted.iter().filter(|(key, value)| !is_current(key, value));
         let puts = puts.map(|(key, value)| ((*key).to_owned(), Some(*value)));
-        let gone = self
-            .written
-            .keys()
-            .filter(|key| !wanted.contains_key(key.as_str()));
+        let gone = self.written.keys().filter(|key| !wanted.contains_key(key.as_str()));
         let mut writes: Vec<_> = puts.chain(gone.map(|key| (key.clone(), None))).collect();
         writes.sort();
         writes

@@ -144,21 +144,13 @@ fn queries_return_expected_records() {
         ("10-0-0-3.web.berth.", RecordType::A, "NoError 10.0.0.3"),
         ("10-0-0-3.web.berth.", RecordType::AAAA, "NoError "),
         ("10-0-0-4.web.berth.", RecordType::A, "NXDomain "),
-        (
-            "fd00-0-0-0-0-0-0-1.web.berth.",
-            RecordType::AAAA,
-            "NoError fd00::1",
-        ),
+        ("fd00-0-0-0-0-0-0-1.web.berth.", RecordType::AAAA, "NoError fd00::1"),
         ("_53._UDP.web.berth.", RecordType::A, "NoError "),
         ("_udp.web.berth.", RecordType::A, "NoError "),
         ("_sctp.web.berth.", RecordType::A, "NXDomain "),
         ("_53._tcp.web.berth.", RecordType::SRV, "NXDomain "),
         ("_http._tcp.web.berth.", RecordType::SRV, "NXDomain "),
-        (
-            "_80._tcp.far.berth.",
-            RecordType::SRV,
-            "NoError 0 1 8000 a.example.",
-        ),
+        ("_80._tcp.far.berth.", RecordType::SRV, "NoError 0 1 8000 a.example."),
         ("far.berth.", RecordType::A, "NoError a.example., 10.3.0.1"),
         ("far.berth.", RecordType::AAAA, "NoError a.example., ::1"),
         ("far.berth.", RecordType::CNAME, "NoError a.example."),
@@ -276,8 +268,7 @@ fn hostnames_are_resolved_before_responding() {
 #[test]
 fn unsupported_queries_are_rejected() {
     let cache = cache();
-    let question =
-        || Message::from_vec(&build_query("web.berth.", RecordType::A, Some(1232))).expect("a question");
+    let question = || Message::from_vec(&build_query("web.berth.", RecordType::A, Some(1232))).expect("a question");
     let code = |message: &Message| {
         let bytes = message.to_vec().expect("bytes");
         u16::from(reply(&cache, &bytes, false).metadata.response_code)
@@ -313,12 +304,8 @@ fn instances_are_found_by_name_and_tag() {
             "attributes": {"region": "eu", "long": "a".repeat(300)}});
         json!({"key": format!("/services/_instances/Web/{id}"), "value": document.to_string()})
     };
-    let documents = [
-        document("web1", 2, &["blue", "all"]),
-        document("web2", 3, &["all"]),
-    ];
-    let directory: Node =
-        serde_json::from_value(json!({"nodes": [{"nodes": documents}]})).expect("a directory");
+    let documents = [document("web1", 2, &["blue", "all"]), document("web2", 3, &["all"])];
+    let directory: Node = serde_json::from_value(json!({"nodes": [{"nodes": documents}]})).expect("a directory");
     cache.replace_instances(Some(&directory));
     for (name, kind, wanted) in [
         ("Web1.web.berth.", RecordType::A, "NoError 10.0.0.2"),
@@ -328,16 +315,8 @@ fn instances_are_found_by_name_and_tag() {
         ("web1.web.berth.", RecordType::AAAA, "NoError "),
         ("web3.web.berth.", RecordType::A, "NXDomain "),
         ("web1.far.berth.", RecordType::A, "NXDomain "),
-        (
-            "blue.web.berth.",
-            RecordType::SRV,
-            "NoError 0 1 80 10-0-0-2.web.berth.",
-        ),
-        (
-            "3.0.0.10.in-addr.arpa.",
-            RecordType::PTR,
-            "NoError web2.web.berth.",
-        ),
+        ("blue.web.berth.", RecordType::SRV, "NoError 0 1 80 10-0-0-2.web.berth."),
+        ("3.0.0.10.in-addr.arpa.", RecordType::PTR, "NoError web2.web.berth."),
         ("9.0.0.10.in-addr.arpa.", RecordType::PTR, "Refused "),
     ] {
         assert_eq!(check(&cache, name, kind), wanted, "{name} {kind}");
@@ -346,10 +325,7 @@ fn instances_are_found_by_name_and_tag() {
     for part in ["name=web1", "id=012345678002", "tag=blue", "tag=all", "region=eu"] {
         assert!(texts.contains(part), "{part} in {texts}");
     }
-    assert!(
-        !texts.contains("long=") && texts.contains("left-out=1"),
-        "{texts}"
-    );
+    assert!(!texts.contains("long=") && texts.contains("left-out=1"), "{texts}");
 }
 
 #[test]
@@ -380,15 +356,12 @@ fn only_addresses_reachable_by_the_client_are_returned() {
         "10.0.0.3:80" => Some(SocketAddr::from(([10, 9, 0, 1], 8000))),
         _ => None,
     };
-    let ask =
-        |name: &str, kind| match query_locally(&cache, &build_query(name, kind, None), false, Some(&reach)) {
-            QueryOutcome::Answer(bytes) => {
-                data(&Message::from_vec(&bytes).expect("a message").answers).join(", ")
-            }
-            other @ (QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore) => {
-                format!("{other:?}")
-            }
-        };
+    let ask = |name: &str, kind| match query_locally(&cache, &build_query(name, kind, None), false, Some(&reach)) {
+        QueryOutcome::Answer(bytes) => data(&Message::from_vec(&bytes).expect("a message").answers).join(", "),
+        other @ (QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore) => {
+            format!("{other:?}")
+        }
+    };
     assert_eq!(ask("web.berth.", RecordType::A), "10.9.0.2");
     assert_eq!(ask("web.berth.", RecordType::AAAA), "");
     assert_eq!(
@@ -409,9 +382,8 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
     };
     // Use an address that also exists on this host.
     let key = json!({"key": "/services/db/80-tcp", "value": "127.0.0.9:80", "ttl": 30});
-    let listed = |nodes: Value| -> Node {
-        serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory")
-    };
+    let listed =
+        |nodes: Value| -> Node { serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory") };
     let cache = SharedServices::new("/services");
     cache.replace(Some(&listed(json!([key]))));
     let own = crate::reachability::own_network();

@@ -34,11 +34,7 @@ impl Actions {
             });
         }
         if deadline.is_some() {
-            let mut started = self
-                .shared
-                .with_deadline
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut started = self.shared.with_deadline.lock().unwrap_or_else(PoisonError::into_inner);
             started.insert(id.to_owned());
         }
         Ok(deadline)
@@ -88,17 +84,9 @@ fn without_deadline(shared: &Shared) -> Vec<String> {
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .clone();
-    let is_lifted = |id: &String| {
-        shared
-            .gate
-            .as_ref()
-            .is_some_and(|gate| gate.deadline(id).is_none())
-    };
+    let is_lifted = |id: &String| shared.gate.as_ref().is_some_and(|gate| gate.deadline(id).is_none());
     let lifted: Vec<String> = started.into_iter().filter(is_lifted).collect();
-    let mut started = shared
-        .with_deadline
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut started = shared.with_deadline.lock().unwrap_or_else(PoisonError::into_inner);
     started.retain(|id| !lifted.contains(id));
     lifted
 }

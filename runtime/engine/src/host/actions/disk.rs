@@ -16,8 +16,7 @@ impl Actions {
     /// Size of a container's writable layer, in bytes.
     pub(crate) async fn writable_layer_size(&self, id: &str) -> Result<u64, Failure> {
         let (actions, id) = (self.clone(), id.to_owned());
-        self.blocking(move || size(&actions.directory(&id).join(UPPER)))
-            .await
+        self.blocking(move || size(&actions.directory(&id).join(UPPER))).await
     }
 
     /// Sizes of several containers' writable layers, in bytes.

@@ -26,12 +26,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 impl Actions {
     /// Waits for the announcer to deregister the container, then for its connections up to the time in its
     /// drain label. Sends `Drained`.
-    pub(crate) fn drain(
-        &self,
-        container: &Arc<Container>,
-        number: u64,
-        mut confirmed: watch::Receiver<Confirmed>,
-    ) {
+    pub(crate) fn drain(&self, container: &Arc<Container>, number: u64, mut confirmed: watch::Receiver<Confirmed>) {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
         self.shared.runtime.spawn(async move {
             let id = &container.id;
@@ -80,9 +75,7 @@ async fn wait_until_idle(container: &Container, time: Duration) {
 
 /// Number of open connections to the container's ports; `None` if it has exited.
 async fn connections(pid: i64, ports: &[u16]) -> Option<usize> {
-    let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp"))
-        .await
-        .ok()?;
+    let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await.ok()?;
     // A kernel may have no IPv6.
     let table6 = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await;
     Some(open_connections(&table, ports) + open_connections(&table6.unwrap_or_default(), ports))

@@ -14,11 +14,7 @@ use crate::model::inputs::Input;
 
 impl Actions {
     /// Starts an exec process and also reports the result to the event loop.
-    pub(crate) async fn launch_exec(
-        &self,
-        container: &Arc<Container>,
-        spec: ExecSpec,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn launch_exec(&self, container: &Arc<Container>, spec: ExecSpec) -> Result<(), Failure> {
         let (actions, container) = (self.clone(), Arc::clone(container));
         let id = spec.id.clone();
         let (container_id, pid) = (container.id.clone(), container.run.pid);
@@ -43,8 +39,7 @@ impl Actions {
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
         // PID reuse is harmless here: the keeper would no longer know the container and reject the exec.
-        let root =
-            Root::of_process(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
+        let root = Root::of_process(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
         let placement = ExecPlacement {
             passwd: accounts.passwd,

@@ -52,8 +52,7 @@ impl Actions {
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,
     ) -> Result<T, Failure> {
-        self.with_images(move |images| run_low_priority(|| work(images)))
-            .await
+        self.with_images(move |images| run_low_priority(|| work(images))).await
     }
 
     /// Installs a hook that deletes a removed image's layers once the last save, push or build using them finishes.

@@ -17,12 +17,7 @@ const HEADER_BYTES: u64 = 4 << 10;
 
 impl Actions {
     /// Converts a launch error, naming the missing interpreter if the command itself exists.
-    pub(super) fn start_failure(
-        &self,
-        error: LaunchError,
-        container: &Container,
-        plan: &Plan,
-    ) -> LaunchFailure {
+    pub(super) fn start_failure(&self, error: LaunchError, container: &Container, plan: &Plan) -> LaunchFailure {
         let root = std::cell::OnceCell::new();
         explain_not_found(error, plan, &container.spec.working_dir, |path| {
             if let Some(mount) = containing_mount(container, path) {
@@ -95,8 +90,7 @@ fn missing_interpreter(header: &[u8]) -> Option<String> {
         });
     }
     let texts = header.strip_prefix(b"\x7fELF")?.split(|byte| *byte == 0);
-    let mut loaders =
-        texts.filter(|text| text.starts_with(b"/") && text.windows(4).any(|part| part == b"/ld-"));
+    let mut loaders = texts.filter(|text| text.starts_with(b"/") && text.windows(4).any(|part| part == b"/ld-"));
     let loader = String::from_utf8_lossy(loaders.next()?);
     Some(format!(
         "it asks for the loader {loader:?}, which is not there: it was built for another distribution than the image's"

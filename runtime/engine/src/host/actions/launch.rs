@@ -32,9 +32,7 @@ impl Actions {
         let (actions, container) = (self.clone(), Arc::clone(container));
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
-            let rootfs_lock = shared
-                .runtime
-                .block_on(shared.views.lock_exclusive(&container.id));
+            let rootfs_lock = shared.runtime.block_on(shared.views.lock_exclusive(&container.id));
             let (result, recorded) = match actions.launch_blocking(&container) {
                 Ok((launched, recorded)) => (Ok(launched), Some(recorded)),
                 Err(failure) => (Err(failure), None),
@@ -87,9 +85,7 @@ impl Actions {
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
-        let started = shared
-            .launcher
-            .start_with_deadline(&plan, root, network, deadline);
+        let started = shared.launcher.start_with_deadline(&plan, root, network, deadline);
         let started = started.map_err(|error| {
             shared.roots.close(&container.id);
             self.start_failure(error, container, &plan)
@@ -114,9 +110,8 @@ impl Actions {
     /// Starts a host port allocation. Ports in a large published range count as taken even though `bind` would succeed.
     pub(super) fn begin_port_allocation(&self) -> PortAllocation {
         let shared = Arc::clone(&self.shared);
-        let is_taken = move |protocol: &str, address, port| {
-            shared.launcher.is_in_published_range(protocol, address, port)
-        };
+        let is_taken =
+            move |protocol: &str, address, port| shared.launcher.is_in_published_range(protocol, address, port);
         self.shared.ports.begin(is_taken)
     }
 
@@ -131,11 +126,7 @@ impl Actions {
     }
 
     /// Mounts a container's rootfs, ID-mapped if it has a user namespace.
-    pub(crate) fn mount_layers(
-        &self,
-        container: &Container,
-        layers: ContainerLayers,
-    ) -> Result<Root, ExecError> {
+    pub(crate) fn mount_layers(&self, container: &Container, layers: ContainerLayers) -> Result<Root, ExecError> {
         self.mount_layers_as(container, layers, is_volatile(container))
     }
 
@@ -165,10 +156,7 @@ impl Actions {
     /// Mounts the rootfs of a stopped container.
     pub(crate) fn mount_root(&self, container: &Container) -> Result<Root, Failure> {
         let directory = self.directory(&container.id);
-        let layers = self
-            .shared
-            .images
-            .container_layers(&container.image_id, &directory)?;
+        let layers = self.shared.images.container_layers(&container.image_id, &directory)?;
         Ok(self.mount_layers(container, layers)?)
     }
 
@@ -316,11 +304,7 @@ pub(super) fn choose_ports(
     ipv6: bool,
     choice: &mut PortAllocation,
 ) -> Result<Vec<PortMapping>, LaunchFailure> {
-    let first = container
-        .run
-        .place
-        .as_ref()
-        .and_then(|entry| entry.endpoint.as_ref());
+    let first = container.run.place.as_ref().and_then(|entry| entry.endpoint.as_ref());
     let is_routed = first
         .and_then(|address| address.endpoint.as_ref())
         .is_some_and(|endpoint| endpoint.routed);
@@ -341,9 +325,7 @@ pub(super) fn choose_ports(
         // A wildcard port has the same number for IPv4 and IPv6, and is IPv4-only on a host without IPv6.
         let ipv4_port = ports.last().filter(|previous| {
             let key = (previous.container_port, &previous.protocol);
-            port.host_ip == ANY_IPV6
-                && previous.host_ip == ANY_IPV4
-                && key == (port.container_port, &protocol)
+            port.host_ip == ANY_IPV6 && previous.host_ip == ANY_IPV4 && key == (port.container_port, &protocol)
         });
         if ipv4_port.is_some() && !ipv6 {
             continue;
@@ -381,9 +363,7 @@ fn host_address(
     let port = &requested[index];
     let previous = index.checked_sub(1).map(|previous| &requested[previous]);
     let is_unreachable = port.more > 0 && port.host_ip.is_ipv6() && !has_ipv6;
-    if previous.is_some_and(|previous| is_dual_stack_pair(previous, port))
-        && (default_ip.is_some() || is_unreachable)
-    {
+    if previous.is_some_and(|previous| is_dual_stack_pair(previous, port)) && (default_ip.is_some() || is_unreachable) {
         return Ok(None);
     }
     if is_unreachable {

@@ -41,9 +41,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, Strin
         Ok::<_, io::Error>(line)
     };
     let line = exchange.await.map_err(|error| format!("{label}: {error}"))?;
-    let status = line
-        .strip_prefix("HTTP/1.")
-        .and_then(|rest| rest.split(' ').nth(1));
+    let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
     match status.and_then(|status| status.parse::<u16>().ok()) {
         Some(200..=399) => Ok(format!("{label}: {line}")),
         Some(_) => Err(format!("{label}: {line}")),
@@ -109,10 +107,7 @@ mod tests {
             (b"HTTP/1.1 404 Not Found\n\n", Err("HTTP/1.1 404 Not Found")),
             (b"SSH-2.0-x\r\n", Err("the response is not HTTP")),
             (b"", Err("the response is not HTTP")),
-            (
-                &[b'x'; 2 * MAX_STATUS_LINE_BYTES],
-                Err("the response is not HTTP"),
-            ),
+            (&[b'x'; 2 * MAX_STATUS_LINE_BYTES], Err("the response is not HTTP")),
         ] {
             let actual = probe_with_response(response).await;
             let actual = actual.as_ref().map(String::as_str).map_err(String::as_str);

@@ -36,13 +36,7 @@ pub(crate) fn config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
 
 impl Actions {
     /// Creates a network on the host and reports the result to the event loop.
-    pub(crate) fn create_network(
-        &self,
-        network: Network,
-        spec: NetworkSpec,
-        tries: u32,
-        reply: Reply<String>,
-    ) {
+    pub(crate) fn create_network(&self, network: Network, spec: NetworkSpec, tries: u32, reply: Reply<String>) {
         self.spawn(move |actions| {
             let result = actions
                 .shared
@@ -60,11 +54,7 @@ impl Actions {
 
     /// Recreates a stored network on the host.
     pub(crate) fn restore_network(&self, network: &Network) {
-        if let Err(error) = self
-            .shared
-            .launcher
-            .add_network(&config(network, self.shared.mtu))
-        {
+        if let Err(error) = self.shared.launcher.add_network(&config(network, self.shared.mtu)) {
             tracing::error!(network = network.name, %error, "cannot restore network");
         }
     }
@@ -221,12 +211,7 @@ impl Actions {
 
     /// Starts userland proxies for the published IPv6 ports that the kernel does not forward.
     pub(crate) fn relay(&self, container: &Container, ports: &[PortMapping]) {
-        let endpoint = container
-            .run
-            .place
-            .iter()
-            .flat_map(NetworkState::endpoints)
-            .next();
+        let endpoint = container.run.place.iter().flat_map(NetworkState::endpoints).next();
         let sockets = self.shared.launcher.take_relays(&container.id);
         let (Some(endpoint), false) = (endpoint, sockets.is_empty()) else {
             return;
@@ -270,9 +255,8 @@ impl Actions {
     /// servers while the engine is down. Servers added by the user are kept.
     pub(crate) fn switch_nameservers(&self, container: &Container, with_engine: bool) {
         let state = container.run.place.as_ref();
-        let on_default_bridge = state.is_some_and(|state| {
-            state.endpoint.is_some() && state.addresses().all(Address::is_default_bridge)
-        });
+        let on_default_bridge =
+            state.is_some_and(|state| state.endpoint.is_some() && state.addresses().all(Address::is_default_bridge));
         let resolvers = &self.shared.resolvers;
         let Some(server) = resolvers.bridge_resolver_address().filter(|_| on_default_bridge) else {
             return;
@@ -303,11 +287,7 @@ impl Actions {
         let resolvers = &self.shared.resolvers;
         if let Some(IpAddr::V4(address)) = resolvers.bridge_resolver() {
             resolvers.stop_bridge_resolver();
-            if let Err(error) = self
-                .shared
-                .launcher
-                .close_bridge_resolver(&resolver_interface(address))
-            {
+            if let Err(error) = self.shared.launcher.close_bridge_resolver(&resolver_interface(address)) {
                 tracing::error!(%error, "cannot remove the default network's resolver");
             }
         }
@@ -318,9 +298,7 @@ impl Actions {
         let endpoints = container.run.place.iter().flat_map(NetworkState::endpoints);
         if let Ok(pid) = running_pid(container) {
             let endpoints = endpoints.cloned().collect();
-            self.shared
-                .launcher
-                .adopt_endpoints(&container.id, pid, endpoints);
+            self.shared.launcher.adopt_endpoints(&container.id, pid, endpoints);
         }
     }
 
@@ -340,11 +318,7 @@ impl Actions {
 impl Actions {
     /// Reopens the listeners for a running container's linked services.
     pub(crate) fn reopen_services(&self, container: &Container) {
-        let ports = container
-            .run
-            .place
-            .as_ref()
-            .map(|state| state.services.as_slice());
+        let ports = container.run.place.as_ref().map(|state| state.services.as_slice());
         let Some(ports) = ports.filter(|ports| !ports.is_empty()) else {
             return;
         };

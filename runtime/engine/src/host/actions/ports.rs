@@ -40,12 +40,7 @@ impl PortAllocation {
     ///
     /// # Errors
     /// If no port is free.
-    pub(super) fn free_port(
-        &mut self,
-        protocol: &str,
-        address: IpAddr,
-        ports: RangeInclusive<u16>,
-    ) -> io::Result<u16> {
+    pub(super) fn free_port(&mut self, protocol: &str, address: IpAddr, ports: RangeInclusive<u16>) -> io::Result<u16> {
         if *ports.start() > 0 {
             let free = ports
                 .into_iter()
@@ -97,8 +92,7 @@ mod tests {
     #[test]
     fn concurrent_launches_get_distinct_ports() {
         let chosen = PortAllocator::default();
-        let mut choices: Vec<PortAllocation> =
-            (0..4).map(|_| chosen.begin(|_, _, port| port % 2 == 0)).collect();
+        let mut choices: Vec<PortAllocation> = (0..4).map(|_| chosen.begin(|_, _, port| port % 2 == 0)).collect();
         let mut seen = BTreeSet::new();
         for round in 0..200 {
             let choice = &mut choices[round % 4];

@@ -148,9 +148,7 @@ impl Actions {
         let actions = self.clone();
         let file = path.clone();
         let modified = self.blocking(move || -> Result<_, Failure> {
-            let metadata = actions
-                .root_of_process(&container)?
-                .metadata(Path::new(&file), true)?;
+            let metadata = actions.root_of_process(&container)?.metadata(Path::new(&file), true)?;
             Ok(metadata.map(|metadata| {
                 let nanos = i64::try_from(metadata.stat.st_mtime_nsec).unwrap_or_default();
                 let seconds = metadata.stat.st_mtime.saturating_mul(clock::NANOS_PER_SECOND);
@@ -161,10 +159,7 @@ impl Actions {
             Ok(Some(written)) if clock::now().saturating_sub(written) < within => {
                 Ok(format!("{path}: written to in time"))
             }
-            Ok(Some(_)) => Err(format!(
-                "{path}: not written to within {}",
-                format_duration(within)
-            )),
+            Ok(Some(_)) => Err(format!("{path}: not written to within {}", format_duration(within))),
             Ok(None) => Err(format!("{path}: not there yet")),
             Err(failure) => Err(format!("{path}: {failure}")),
         }

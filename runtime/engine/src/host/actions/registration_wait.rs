@@ -77,10 +77,7 @@ mod tests {
         };
         let web = container("web");
         assert!(is_settled(&None, &web) && is_settled(&announced(&["a", "web"], false), &web));
-        assert!(
-            is_settled(&announced(&[], true), &web),
-            "the store is unavailable"
-        );
+        assert!(is_settled(&announced(&[], true), &web), "the store is unavailable");
         let before = announced(&["a"], false);
         assert!(!is_settled(&before, &web));
         before

@@ -17,11 +17,7 @@ use crate::model::update::merged;
 
 impl Actions {
     /// Plans the cgroup writes for a limit update. Pure and fast, so the event loop calls it directly.
-    pub(crate) fn limit_changes(
-        &self,
-        container: &Container,
-        changes: &HostConfig,
-    ) -> Result<Vec<HostStep>, Failure> {
+    pub(crate) fn limit_changes(&self, container: &Container, changes: &HostConfig) -> Result<Vec<HostStep>, Failure> {
         let shared = &self.shared;
         let host = merged(&container.host_config, changes).map_err(|reason| InvalidRequest::Update {
             id: container.id.clone(),
@@ -29,22 +25,11 @@ impl Actions {
         })?;
         let limits = berth_plan::resolve_update(&host, &shared.facts)?;
         let spec = &container.spec;
-        Ok(berth_plan::update(
-            spec,
-            &limits,
-            &shared.facts,
-            &shared.cgroup_parent,
-        )?)
+        Ok(berth_plan::update(spec, &limits, &shared.facts, &shared.cgroup_parent)?)
     }
 
     /// Updates a running container's limits, then sends `LimitsChanged`.
-    pub(crate) fn change_limits(
-        &self,
-        id: &str,
-        steps: Vec<HostStep>,
-        changes: Box<HostConfig>,
-        reply: Reply<()>,
-    ) {
+    pub(crate) fn change_limits(&self, id: &str, steps: Vec<HostStep>, changes: Box<HostConfig>, reply: Reply<()>) {
         let id = id.to_owned();
         self.spawn(move |actions| Input::LimitsChanged {
             result: actions.shared.launcher.set_limits(&steps),

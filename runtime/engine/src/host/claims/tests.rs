@@ -31,8 +31,7 @@ fn containers_of_another_data_dir_are_reported() {
             }
         }
     };
-    let owner =
-        |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
+    let owner = |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
     // No previous owner.
     assert_eq!(owned("a", &["one", "nobodys"]), None);
     owner("a");
@@ -70,9 +69,6 @@ fn deleted_run_directory_is_recreated() {
     let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
     assert_eq!((mode(&run), mode(&run.join("keeper"))), (0o755, 0o700));
     let written = fs::read(run.join("keeper").join(RESOURCES_FILE)).unwrap();
-    assert_eq!(
-        serde_json::from_slice::<HostResources>(&written).unwrap(),
-        resources
-    );
+    assert_eq!(serde_json::from_slice::<HostResources>(&written).unwrap(), resources);
     assert!(is_locked(&run.join("keeper")) && !claims.renew().unwrap());
 }

@@ -61,13 +61,7 @@ pub(super) fn resolve_local(
 }
 
 /// Handles a reverse (PTR) query.
-fn reverse_lookup(
-    table: &NameTable,
-    container: &str,
-    request: &Message,
-    query: &Query,
-    is_tcp: bool,
-) -> Outcome {
+fn reverse_lookup(table: &NameTable, container: &str, request: &Message, query: &Query, is_tcp: bool) -> Outcome {
     let name = address_of(query).and_then(|address| table.name_of(container, address));
     match name.and_then(|name| Name::from_ascii(name).ok()) {
         Some(name) => {
@@ -94,8 +88,7 @@ fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
 fn reply(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> Outcome {
     let mut message = response(request, code);
     message.add_answers(records);
-    encode_within_limit(message, max_response_size(request, is_tcp), is_tcp)
-        .map_or(Outcome::Ignore, Outcome::Answer)
+    encode_within_limit(message, max_response_size(request, is_tcp), is_tcp).map_or(Outcome::Ignore, Outcome::Answer)
 }
 
 #[cfg(test)]
@@ -174,9 +167,7 @@ mod tests {
                 edns
             });
             let bytes = request.to_vec().expect("bytes");
-            let Outcome::Answer(bytes) =
-                resolve_local((&table(), &RoundRobin::default()), "c", &bytes, false)
-            else {
+            let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &bytes, false) else {
                 panic!("no answer")
             };
             assert!(bytes.len() <= max_response_size(&request, false));
@@ -191,8 +182,7 @@ mod tests {
         edns.set_version(1);
         future.edns = Some(edns);
         let future = future.to_vec().expect("bytes");
-        let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &future, false)
-        else {
+        let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &future, false) else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("an answer");
@@ -204,18 +194,14 @@ mod tests {
     #[test]
     fn shared_name_resolves_round_robin() {
         let (table, round_robin) = (table(), RoundRobin::default());
-        let first = |name: &str, kind| match resolve_local(
-            (&table, &round_robin),
-            "c",
-            &encode_query(name, kind),
-            false,
-        ) {
-            Outcome::Answer(bytes) => {
-                let message = Message::from_vec(&bytes).expect("an answer");
-                message.answers.first().map(|record| record.data.to_string())
-            }
-            Outcome::Ask | Outcome::Ignore => None,
-        };
+        let first =
+            |name: &str, kind| match resolve_local((&table, &round_robin), "c", &encode_query(name, kind), false) {
+                Outcome::Answer(bytes) => {
+                    let message = Message::from_vec(&bytes).expect("an answer");
+                    message.answers.first().map(|record| record.data.to_string())
+                }
+                Outcome::Ask | Outcome::Ignore => None,
+            };
         for last in 1..=3 {
             assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
             // Queries for AAAA or for other names must not advance the rotation.

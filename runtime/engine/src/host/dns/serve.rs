@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{
-    HostServers, ServiceAnswer, ServiceNames, error_response, local_ptr_nxdomain, read_message,
-    truncate_forwarded, write_message,
+    HostServers, ServiceAnswer, ServiceNames, error_response, local_ptr_nxdomain, read_message, truncate_forwarded,
+    write_message,
 };
 use berth_exec::DnsSockets;
 use hickory_resolver::proto::op::ResponseCode;
@@ -93,8 +93,7 @@ impl Quotas {
     fn take(&mut self, from: IpAddr) -> Option<OwnedSemaphorePermit> {
         if self.taken.len() >= MAX_TRACKED_CLIENTS {
             let per_client = self.per_client;
-            self.taken
-                .retain(|_, quota| quota.available_permits() < per_client);
+            self.taken.retain(|_, quota| quota.available_permits() < per_client);
         }
         let quota = self.taken.entry(from);
         let quota = quota.or_insert_with(|| Arc::new(Semaphore::new(self.per_client)));
@@ -103,8 +102,8 @@ impl Quotas {
 }
 
 pub(super) async fn serve(resolver: Resolver, sockets: DnsSockets) {
-    let opened = UdpSocket::from_std(sockets.udp)
-        .and_then(|datagrams| Ok((datagrams, TcpListener::from_std(sockets.tcp)?)));
+    let opened =
+        UdpSocket::from_std(sockets.udp).and_then(|datagrams| Ok((datagrams, TcpListener::from_std(sockets.tcp)?)));
     match opened {
         Ok((socket, listener)) => {
             tokio::join!(
@@ -129,12 +128,7 @@ impl Resolver {
             // Not a container: for example the host, which can also reach the bridge.
             return error_response(query, ResponseCode::Refused);
         };
-        let local = resolve_local(
-            (&self.table.borrow(), &self.round_robin),
-            &container,
-            query,
-            is_tcp,
-        );
+        let local = resolve_local((&self.table.borrow(), &self.round_robin), &container, query, is_tcp);
         match local {
             Outcome::Answer(bytes) => return Some(bytes),
             Outcome::Ignore => return None,
@@ -143,9 +137,8 @@ impl Resolver {
         if let Some(response) = self.resolve_service(&container, query, is_tcp).await {
             return Some(response);
         }
-        if let Some(response) = local_ptr_nxdomain(query, |address| {
-            self.table.borrow().is_in_container_subnet(address)
-        }) {
+        if let Some(response) = local_ptr_nxdomain(query, |address| self.table.borrow().is_in_container_subnet(address))
+        {
             return Some(response);
         }
         let servers = self.table.borrow().servers(&container).map(<[IpAddr]>::to_vec);

@@ -53,8 +53,7 @@ pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String
     let option = |name: &str| options.get(name).map_or("", String::as_str);
     let regex = |name: &str| Regex::new(option(name)).ok().filter(|_| !option(name).is_empty());
     let listed = |list: &str, name: &str| list.split(',').any(|item| item.trim() == name);
-    let matches =
-        |pattern: &Option<Regex>, name: &str| pattern.as_ref().is_some_and(|regex| regex.is_match(name));
+    let matches = |pattern: &Option<Regex>, name: &str| pattern.as_ref().is_some_and(|regex| regex.is_match(name));
     let (labels, variables) = (regex("labels-regex"), regex("env-regex"));
     let mut chosen = BTreeMap::new();
     for (name, value) in &container.config.labels {
@@ -62,12 +61,7 @@ pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String
             chosen.insert(name.clone(), value.clone());
         }
     }
-    for (name, value) in container
-        .config
-        .env
-        .iter()
-        .filter_map(|text| text.split_once('='))
-    {
+    for (name, value) in container.config.env.iter().filter_map(|text| text.split_once('=')) {
         if listed(option("env"), name) || matches(&variables, name) {
             chosen.insert(name.to_owned(), value.to_owned());
         }

@@ -172,14 +172,7 @@ impl LogFiles {
         }
         while !self.reservation.set(self.deleted_bytes()?) {
             // Dropping a file that is still linked would free no space.
-            if self
-                .next
-                .front()
-                .map(retained_size)
-                .transpose()?
-                .unwrap_or_default()
-                == 0
-            {
+            if self.next.front().map(retained_size).transpose()?.unwrap_or_default() == 0 {
                 break;
             }
             let Some(file) = self.next.pop_front() else { break };
@@ -192,10 +185,7 @@ impl LogFiles {
 
     /// Total size of the open files that have been deleted.
     fn deleted_bytes(&self) -> io::Result<u64> {
-        std::iter::once(&self.file)
-            .chain(&self.next)
-            .map(retained_size)
-            .sum()
+        std::iter::once(&self.file).chain(&self.next).map(retained_size).sum()
     }
 
     /// Opens files newer than the last known one. Costs a single `stat` if the log has not rotated.
@@ -260,8 +250,7 @@ fn created_at(file: &Metadata) -> i64 {
 fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
     for (number, file) in files.iter().enumerate() {
         let file = file.metadata()?;
-        if (file.ino(), created_at(&file)) == (position.inode, position.made) && file.len() >= position.offset
-        {
+        if (file.ino(), created_at(&file)) == (position.inode, position.made) && file.len() >= position.offset {
             return Ok(Some(number));
         }
     }

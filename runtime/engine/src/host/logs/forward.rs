@@ -200,10 +200,7 @@ impl Forwarder {
         let (time, line) = text.split_once(' ').unwrap_or(("", text));
         let time = clock::parse_rfc3339(time).unwrap_or_default();
         let message = self.target.message(stream, time, line.trim_end_matches('\n'));
-        let connection = self
-            .connection
-            .take()
-            .filter(|connection| !connection.is_closed());
+        let connection = self.connection.take().filter(|connection| !connection.is_closed());
         let connection = connection.map_or_else(|| self.target.open(), Ok);
         match connection.and_then(|mut connection| connection.send(&message).map(|()| connection)) {
             Ok(connection) => {
@@ -273,18 +270,10 @@ mod tests {
 
         fn write(&self, messages: &str, lines_before: &str) {
             let mut options = std::fs::File::options();
-            let mut file = options
-                .append(true)
-                .create(true)
-                .open(self.path())
-                .expect("a file");
+            let mut file = options.append(true).create(true).open(self.path()).expect("a file");
             for message in messages.split(' ') {
                 let time = "2026-01-01T00:00:01Z";
-                writeln!(
-                    file,
-                    r#"{{"log":"{message}\n","stream":"stdout","time":"{time}"}}"#
-                )
-                .expect("written");
+                writeln!(file, r#"{{"log":"{message}\n","stream":"stdout","time":"{time}"}}"#).expect("written");
             }
             let flags = rustix::fs::XattrFlags::empty();
             rustix::fs::fsetxattr(&file, "user.berth.lines", lines_before.as_bytes(), flags)

@@ -31,8 +31,8 @@ const ERROR: u8 = 3;
 
 /// Syslog's facilities by number.
 const FACILITIES: [&str; 24] = [
-    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "",
-    "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
+    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "", "", "",
+    "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
 ];
 const DAEMON: u8 = 3;
 
@@ -87,9 +87,7 @@ impl LogTarget {
             _ => return None,
         };
         let facility = option("syslog-facility").unwrap_or_default();
-        let number = FACILITIES
-            .iter()
-            .position(|name| !name.is_empty() && *name == facility);
+        let number = FACILITIES.iter().position(|name| !name.is_empty() && *name == facility);
         let number = number.map_or_else(|| facility.parse().ok(), |index| u8::try_from(index).ok());
         Some(LogTarget {
             fields: fields(container, &tag),
@@ -135,9 +133,7 @@ impl LogTarget {
                     Ok(Connection::Datagrams(socket))
                 }
                 // It may be a stream socket.
-                Err(error) => UnixStream::connect(path)
-                    .map(Connection::Stream)
-                    .map_err(|_| error),
+                Err(error) => UnixStream::connect(path).map(Connection::Stream).map_err(|_| error),
             }
         };
         match &self.destination {
@@ -190,15 +186,8 @@ impl LogTarget {
     fn entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
         let mut entry = Vec::new();
         let (severity, time) = (severity.to_string(), clock::render(time));
-        let own = [
-            ("MESSAGE", line),
-            ("PRIORITY", &severity),
-            ("SYSLOG_TIMESTAMP", &time),
-        ];
-        let known = self
-            .fields
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
+        let own = [("MESSAGE", line), ("PRIORITY", &severity), ("SYSLOG_TIMESTAMP", &time)];
+        let known = self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in own.into_iter().chain(known) {
             entry.extend_from_slice(name.as_bytes());
             if value.contains('\n') {
@@ -277,11 +266,7 @@ fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
     let mut fields: BTreeMap<String, String> = BTreeMap::new();
     for (name, value) in extra_attributes(container) {
         let letter = |letter: char| {
-            if letter.is_ascii_alphanumeric() {
-                letter
-            } else {
-                '_'
-            }
+            if letter.is_ascii_alphanumeric() { letter } else { '_' }
         };
         let name: String = name.to_uppercase().chars().map(letter).collect();
         fields.insert(name.trim_start_matches('_').to_owned(), value);
@@ -319,13 +304,9 @@ mod tests {
             format: Format::Local,
         };
         let pid = std::process::id();
-        let text = |target: &LogTarget, line: &str| {
-            String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text")
-        };
-        assert_eq!(
-            text(&target, "a b"),
-            format!("<131>Jan  1 00:00:00 web[{pid}]: a b\n")
-        );
+        let text =
+            |target: &LogTarget, line: &str| String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text");
+        assert_eq!(text(&target, "a b"), format!("<131>Jan  1 00:00:00 web[{pid}]: a b\n"));
         target.format = Format::Rfc5424 { micro: true };
         assert!(text(&target, "a b").starts_with("<131>1 1970-01-01T00:00:00.000000Z "));
         target.destination = Destination::Journal;

@@ -27,11 +27,7 @@ fn line(text: &str, stream: &str, second: u32) -> String {
 }
 
 fn sample() -> String {
-    line("one\n", "stdout", 1)
-        + &line("two\n", "stderr", 2)
-        + "{\"log\":\"cut"
-        + "\n"
-        + &line("three\n", "stdout", 3)
+    line("one\n", "stdout", 1) + &line("two\n", "stderr", 2) + "{\"log\":\"cut" + "\n" + &line("three\n", "stdout", 3)
 }
 
 fn open(path: &Path, options: LogOptions) -> LogReader {
@@ -48,11 +44,7 @@ fn output_of(content: &str, options: LogOptions) -> String {
     while let Some(batch) = reader.next_batch().expect("a batch") {
         decoder.push(&batch.frames);
         while let Some(frame) = decoder.next_frame().expect("a frame") {
-            text += &format!(
-                "{}:{}",
-                frame.stream.code(),
-                String::from_utf8_lossy(&frame.payload)
-            );
+            text += &format!("{}:{}", frame.stream.code(), String::from_utf8_lossy(&frame.payload));
         }
     }
     text
@@ -122,14 +114,8 @@ fn since_seeks_past_older_lines() {
     let length = file.as_file().metadata().expect("its length").len();
     for (since, lines) in [(48, 400), (10, 8000), (0, 10_000), (50, 0)] {
         let since = clock::parse_rfc3339(&format!("2026-01-01T00:00:{since:02}Z"));
-        let options = || LogOptions {
-            since,
-            ..everything()
-        };
-        let start = open(file.path(), options())
-            .files
-            .log_position(0)
-            .expect("a position");
+        let options = || LogOptions { since, ..everything() };
+        let start = open(file.path(), options()).files.log_position(0).expect("a position");
         let read = length - start.offset;
         assert!(
             read <= 3 * length * lines / 10_000 + 200_000,
@@ -181,8 +167,7 @@ fn timestamp_is_part_of_frame_payload() {
 #[tokio::test]
 async fn follow_stops_when_container_exits() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
-    file.write_all(line("one\n", "stdout", 1).as_bytes())
-        .expect("written");
+    file.write_all(line("one\n", "stdout", 1).as_bytes()).expect("written");
     let (state, run) = watch::channel(RunState {
         running: true,
         ..RunState::default()
@@ -194,8 +179,7 @@ async fn follow_stops_when_container_exits() {
     };
     let mut output = read(file.path().to_owned(), options, run);
     assert_eq!(output.recv().await.expect("a batch").expect("read"), "one\n");
-    file.write_all(line("two\n", "stdout", 2).as_bytes())
-        .expect("written");
+    file.write_all(line("two\n", "stdout", 2).as_bytes()).expect("written");
     assert_eq!(output.recv().await.expect("a batch").expect("read"), "two\n");
     file.write_all(line("three\n", "stdout", 3).as_bytes())
         .expect("written");
@@ -453,10 +437,7 @@ fn files_retained_for_slow_readers_are_limited() {
         missing.parse::<usize>().expect("a number"),
         after.lines().nth(1).expect("more"),
     );
-    assert_eq!(
-        (first, missing + kept.split(' ').count()),
-        ("first", max_files + 10)
-    );
+    assert_eq!((first, missing + kept.split(' ').count()), ("first", max_files + 10));
     assert!(
         missing >= 10 && kept.ends_with(&(max_files + 9).to_string()),
         "{missing}"

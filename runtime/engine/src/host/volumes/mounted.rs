@@ -19,11 +19,7 @@ use crate::model::error::{Failure, InvalidRequest};
 const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
 
 /// The other options that each option requires.
-const REQUIRED_WITH: [(&str, &[&str]); 3] = [
-    ("device", &["type"]),
-    ("o", &["device", "type"]),
-    ("type", &["device"]),
-];
+const REQUIRED_WITH: [(&str, &[&str]); 3] = [("device", &["type"]), ("o", &["device", "type"]), ("type", &["device"])];
 
 /// Tokens of `o` that set or clear a mount flag. All others are passed to the file system.
 const FLAGS: [(&str, MountFlags, bool); 18] = [
@@ -56,18 +52,13 @@ pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<()
         name: name.to_owned(),
         option: option.to_owned(),
     };
-    if let Some(option) = options
-        .keys()
-        .find(|option| !VALID_OPTIONS.contains(&option.as_str()))
-    {
+    if let Some(option) = options.keys().find(|option| !VALID_OPTIONS.contains(&option.as_str())) {
         return Err(invalid(option).into());
     }
     if options.contains_key("size") {
         return Err(Failure::Unsupported("a quota for a volume (size)"));
     }
-    let requirements = REQUIRED_WITH
-        .iter()
-        .filter(|(option, _)| options.contains_key(*option));
+    let requirements = REQUIRED_WITH.iter().filter(|(option, _)| options.contains_key(*option));
     for option in requirements.flat_map(|(_, needed)| *needed) {
         if options.get(*option).is_none_or(String::is_empty) {
             return Err(InvalidRequest::VolumeOptionMissing {
@@ -91,11 +82,7 @@ impl MountUsers {
     }
 
     pub(super) fn add(&self, volume: &str, holder: &str) {
-        self.with(|all| {
-            all.entry(volume.to_owned())
-                .or_default()
-                .insert(holder.to_owned())
-        });
+        self.with(|all| all.entry(volume.to_owned()).or_default().insert(holder.to_owned()));
     }
 
     /// The volumes that a holder uses.
@@ -186,8 +173,7 @@ pub(super) fn detach(data: &Path) -> io::Result<()> {
 }
 
 fn is_mounted(data: &Path) -> io::Result<bool> {
-    let mount =
-        |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
+    let mount = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map(|found| found.stx_mnt_id);
     Ok(mount(data)? != mount(data.parent().unwrap_or(data))?)
 }
 

@@ -12,8 +12,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustix::fs::{
-    CWD, Gid, RenameFlags, Timespec, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fsetxattr,
-    renameat_with,
+    CWD, Gid, RenameFlags, Timespec, Timestamps, Uid, XattrFlags, fgetxattr, flistxattr, fsetxattr, renameat_with,
 };
 use rustix::io::Errno;
 
@@ -76,10 +75,7 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
 }
 
 /// Populates a mounted volume directly, since files cannot be renamed into it from a staging directory.
-pub(super) fn populate_mounted(
-    data: &Path,
-    copy: impl FnOnce(OwnedFd) -> io::Result<bool>,
-) -> io::Result<()> {
+pub(super) fn populate_mounted(data: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
     if fs::read_dir(data)?.next().is_some() {
         return Ok(());
     }
@@ -110,19 +106,12 @@ fn finish(volume: &Path) -> io::Result<()> {
 /// Gives a directory the owner, mode, times and attributes of another one.
 fn copy_metadata(from: &File, to: &File) -> io::Result<()> {
     let stat = rustix::fs::fstat(from)?;
-    rustix::fs::fchown(
-        to,
-        Some(Uid::from_raw(stat.st_uid)),
-        Some(Gid::from_raw(stat.st_gid)),
-    )?;
+    rustix::fs::fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
     rustix::fs::fchmod(to, stat.st_mode.into())?;
     let mut names = vec![0; ATTRIBUTE_LIMIT];
     let length = flistxattr(from, &mut names[..]).unwrap_or_default();
     let mut value = vec![0; ATTRIBUTE_LIMIT];
-    for name in names[..length]
-        .split(|byte| *byte == 0)
-        .filter(|name| !name.is_empty())
-    {
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let Ok(size) = fgetxattr(from, name, &mut value[..]) else {
             continue;
         };
@@ -204,10 +193,7 @@ mod tests {
             files(to, 1)?;
             Err(Errno::NOSPC.into())
         });
-        assert_eq!(
-            failed.unwrap_err().raw_os_error(),
-            Some(Errno::NOSPC.raw_os_error())
-        );
+        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::NOSPC.raw_os_error()));
         assert!(names(&volumes).is_empty());
         // Simulate an engine crash during the copy.
         let half = temp_dir.path().join("v").join(STAGING_DIR);

@@ -38,8 +38,7 @@ impl BuildRequest {
 pub(crate) fn parse_context_index(text: &[u8]) -> Result<BTreeMap<String, NamedContext>, String> {
     let contexts: BTreeMap<String, NamedContext> =
         serde_json::from_slice(text).map_err(|error| format!("{CONTEXTS_INDEX}: {error}"))?;
-    let is_number =
-        |directory: &str| !directory.is_empty() && directory.bytes().all(|digit| digit.is_ascii_digit());
+    let is_number = |directory: &str| !directory.is_empty() && directory.bytes().all(|digit| digit.is_ascii_digit());
     let invalid = contexts
         .values()
         .find(|context| matches!(context, NamedContext::Folder(directory) if !is_number(directory)));

@@ -26,8 +26,7 @@ impl BuildRequest {
     /// If the Dockerfile is invalid or lacks the target stage.
     pub fn requirements(&self) -> Result<BuildRequirements, BuildFailure> {
         let dockerfile = Dockerfile::parse(self.text.as_deref().unwrap_or_default());
-        let dockerfile =
-            dockerfile.map_err(|error| BuildFailure::Dockerfile(self.dockerfile.clone(), error))?;
+        let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(self.dockerfile.clone(), error))?;
         let stages = Stages::new(&dockerfile, self)?;
         let mut requirements = BuildRequirements {
             files: Some(BTreeSet::new()),

@@ -54,8 +54,8 @@ impl Stages {
             let failed = |reason: &str| BuildFailure::at_instruction(file, instruction, reason);
             match (instruction.keyword, all.last_mut()) {
                 (Keyword::From, _) => {
-                    let mut stage = parse_from(instruction, &all, &variables, escape)
-                        .map_err(|reason| failed(&reason))?;
+                    let mut stage =
+                        parse_from(instruction, &all, &variables, escape).map_err(|reason| failed(&reason))?;
                     if let Some(name) = stage.name.clone().filter(|name| request.context(name).is_some()) {
                         stage.base = Base::Image(name);
                         stage.is_overridden = true;
@@ -158,17 +158,12 @@ fn parse_from(
     let platform = variables.expand_global(instruction.flag("platform").unwrap_or_default(), escape)?;
     let target_platform = variables.expand_global("$TARGETPLATFORM", escape)?;
     if platform != target_platform && !is_host_platform(&platform) {
-        return Err(format!(
-            "only {target_platform} can be built here, not {platform}"
-        ));
+        return Err(format!("only {target_platform} can be built here, not {platform}"));
     }
     let image = shell_split(image, &variables.global(), escape)?;
     let image = image.into_iter().next().unwrap_or_default();
     let base = if image.is_empty() {
-        return Err(format!(
-            "base name ({}) should not be blank",
-            instruction.arguments
-        ));
+        return Err(format!("base name ({}) should not be blank", instruction.arguments));
     } else if image == "scratch" {
         Base::Scratch
     } else {
@@ -267,11 +262,7 @@ mod tests {
     #[test]
     fn invalid_stages_are_reported() {
         for (text, target, error) in [
-            (
-                MULTI_STAGE,
-                "other",
-                "failed to reach build target other in Dockerfile",
-            ),
+            (MULTI_STAGE, "other", "failed to reach build target other in Dockerfile"),
             (
                 "RUN x",
                 "",
@@ -282,11 +273,7 @@ mod tests {
                 "",
                 "Dockerfile:1: FROM: requires either one or three arguments: IMAGE [AS NAME]",
             ),
-            (
-                "FROM $X",
-                "",
-                "Dockerfile:1: FROM: base name ($X) should not be blank",
-            ),
+            ("FROM $X", "", "Dockerfile:1: FROM: base name ($X) should not be blank"),
             ("FROM --x a", "", "Dockerfile:1: FROM: unknown flag: --x"),
             (
                 "ARG A=1\nARG B",

@@ -4,9 +4,7 @@ use super::*;
 
 fn settings(pairs: &[&str]) -> BTreeMap<String, String> {
     let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
-    pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Formats checks on one line, such as `tcp 80, retries 3`.
@@ -35,10 +33,7 @@ fn parses_check_labels() {
         (&["berth.check.tcp=80"], "tcp 80"),
         (&["berth.check.http=80/health?a=b"], "http 80 /health?a=b"),
         (&["berth.check.http=8080"], "http 8080 /"),
-        (
-            &["berth.check.script=test -e /a b"],
-            "run /bin/sh|-c|test -e /a b None",
-        ),
+        (&["berth.check.script=test -e /a b"], "run /bin/sh|-c|test -e /a b None"),
         (&["berth.check.ttl=30s"], "ttl 30 /tmp/alive"),
         (&["berth.check.ttl=1m/run/a"], "ttl 60 /run/a"),
         (
@@ -133,12 +128,7 @@ fn parses_registrator_variables() {
     }
     for (variables, first_port, expected, reason) in [
         (&["SERVICE_CHECK_HTTP=health"][..], Some(80), "", INVALID_PATH),
-        (
-            &["SERVICE_CHECK_TCP=true"],
-            None,
-            "",
-            "the container has no TCP port",
-        ),
+        (&["SERVICE_CHECK_TCP=true"], None, "", "the container has no TCP port"),
         (
             &["SERVICE_CHECK_TCP=true", "SERVICE_CHECK_INTERVAL=often"],
             Some(80),
@@ -149,9 +139,6 @@ fn parses_registrator_variables() {
         let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
         assert_eq!(summary(&checks), expected, "{variables:?}");
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        assert!(
-            matches!(&messages[..], [one] if one.ends_with(reason)),
-            "{messages:?}"
-        );
+        assert!(matches!(&messages[..], [one] if one.ends_with(reason)), "{messages:?}");
     }
 }

@@ -31,20 +31,15 @@ impl Container {
             checks.interval = checks.interval.or(from_settings.interval);
             checks.timeout = checks.timeout.or(from_settings.timeout);
         }
-        Check::resolve(
-            self.config.healthcheck.as_ref(),
-            self.config.shell.as_deref(),
-            checks,
-        )
+        Check::resolve(self.config.healthcheck.as_ref(), self.config.shell.as_deref(), checks)
     }
 
     /// Checks from registrator-style settings, and errors for the invalid ones.
     pub(crate) fn service_checks(&self) -> (LabelChecks, Vec<InvalidRequest>) {
         let labels = self.config.labels.iter();
         let labels = labels.filter(|(name, _)| name.starts_with(SERVICE_VARIABLE_PREFIX));
-        let mut settings: BTreeMap<String, String> = labels
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect();
+        let mut settings: BTreeMap<String, String> =
+            labels.map(|(name, value)| (name.clone(), value.clone())).collect();
         settings.extend(self.service_variables());
         let ports = self.ports().into_iter();
         let first = ports
@@ -73,9 +68,7 @@ impl Container {
         let has_lost_network = owner.is_none();
         let reachable = match self.run.status {
             Status::Running => {
-                has_lost_network
-                    || endpoint.is_some()
-                    || owner.is_some_and(|owner| owner.spec.network == Network::Host)
+                has_lost_network || endpoint.is_some() || owner.is_some_and(|owner| owner.spec.network == Network::Host)
             }
             Status::Restarting => owner.is_none_or(|owner| match owner.spec.network {
                 Network::Bridge => !owner.attachments.is_empty(),
@@ -91,22 +84,19 @@ impl Container {
         if ports.is_empty() {
             return None;
         }
-        let endpoints = ports
-            .into_iter()
-            .take(MAX_REGISTERED_PORTS)
-            .map(|(port, protocol)| {
-                let published = owner.map(|owner| owner.published(port, &protocol));
-                let published = published.unwrap_or_default();
-                let published = published
-                    .first()
-                    .map(|endpoint| SocketAddr::new(endpoint.host_ip, endpoint.host_port).to_string());
-                RegisteredPort {
-                    port,
-                    protocol,
-                    address: address.map(|address| format!("{address}:{port}")),
-                    published,
-                }
-            });
+        let endpoints = ports.into_iter().take(MAX_REGISTERED_PORTS).map(|(port, protocol)| {
+            let published = owner.map(|owner| owner.published(port, &protocol));
+            let published = published.unwrap_or_default();
+            let published = published
+                .first()
+                .map(|endpoint| SocketAddr::new(endpoint.host_ip, endpoint.host_port).to_string());
+            RegisteredPort {
+                port,
+                protocol,
+                address: address.map(|address| format!("{address}:{port}")),
+                published,
+            }
+        });
         let (state, reason) = if has_lost_network && self.run.status == Status::Running {
             let reason = "the container whose network it has has ended: restart this one, too";
             (InstanceState::Unhealthy, reason.to_owned())
@@ -145,20 +135,16 @@ impl Container {
         }
         match health.map(|health| (health.status, health.last_failure())) {
             None | Some((HealthStatus::Healthy, _)) => (InstanceState::Healthy, String::new()),
-            Some((HealthStatus::Starting, None)) => (
-                InstanceState::Starting,
-                "its first health check is not over".to_owned(),
-            ),
+            Some((HealthStatus::Starting, None)) => {
+                (InstanceState::Starting, "its first health check is not over".to_owned())
+            }
             Some((HealthStatus::Starting, Some(failure))) => {
                 let reason = format!("no health check has succeeded yet: {failure}");
                 (InstanceState::Starting, reason)
             }
             Some((HealthStatus::Unhealthy, failure)) => {
                 let failure = failure.unwrap_or_default();
-                (
-                    InstanceState::Unhealthy,
-                    format!("its health check fails: {failure}"),
-                )
+                (InstanceState::Unhealthy, format!("its health check fails: {failure}"))
             }
         }
     }

@@ -81,10 +81,7 @@ mod tests {
         lifecycle.step(drain(stop(1)));
         let kill = Input::Kill { ticket: 2, signal: 9 };
         assert_eq!(lifecycle.step(kill), [Effect::Deliver { ticket: 2, signal: 9 }]);
-        let remove = Input::Remove {
-            ticket: 3,
-            force: true,
-        };
+        let remove = Input::Remove { ticket: 3, force: true };
         assert_eq!(lifecycle.step(remove), [Effect::Signal(9)]);
         assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
         assert_eq!(lifecycle.step(Input::Drained(0)), []);

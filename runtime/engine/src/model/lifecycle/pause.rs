@@ -79,9 +79,8 @@ impl Lifecycle {
             Effect::Outcome(ticket, Outcome::Done),
         ]);
         let wanted = std::mem::take(&mut self.thaw_wanted);
-        let is_stopping = !self.pending_stops.is_empty()
-            || !self.pending_restarts.is_empty()
-            || !self.pending_removals.is_empty();
+        let is_stopping =
+            !self.pending_stops.is_empty() || !self.pending_restarts.is_empty() || !self.pending_removals.is_empty();
         if wanted || is_stopping {
             self.thaw(effects);
         }
@@ -107,8 +106,7 @@ impl Lifecycle {
     /// container is removed.
     pub(super) fn reset_pause_state(&mut self, effects: &mut Vec<Effect>) {
         self.thaw_wanted = false;
-        if let PauseState::Freezing(ticket) | PauseState::Thawing(Some(ticket)) =
-            std::mem::take(&mut self.pause_state)
+        if let PauseState::Freezing(ticket) | PauseState::Thawing(Some(ticket)) = std::mem::take(&mut self.pause_state)
         {
             effects.push(Effect::Outcome(ticket, Outcome::MustRun));
         }
@@ -143,19 +141,10 @@ mod tests {
     #[test]
     fn pause_and_unpause() {
         let mut lifecycle = running();
-        assert_eq!(
-            lifecycle.step(Input::Unpause(1)),
-            [outcome(1, Outcome::NotPaused)]
-        );
+        assert_eq!(lifecycle.step(Input::Unpause(1)), [outcome(1, Outcome::NotPaused)]);
         assert_eq!(lifecycle.step(Input::Pause(2)), [Effect::Freeze(2)]);
-        assert_eq!(
-            lifecycle.step(Input::Pause(3)),
-            [outcome(3, Outcome::AlreadyPaused)]
-        );
-        let froze = Input::Froze {
-            ticket: 2,
-            done: true,
-        };
+        assert_eq!(lifecycle.step(Input::Pause(3)), [outcome(3, Outcome::AlreadyPaused)]);
+        let froze = Input::Froze { ticket: 2, done: true };
         assert_eq!(
             lifecycle.step(froze),
             [Effect::Emit(LifecycleEvent::Paused), outcome(2, Outcome::Done)]
@@ -197,10 +186,7 @@ mod tests {
         let mut lifecycle = running();
         lifecycle.step(Input::Pause(1));
         assert_eq!(lifecycle.step(stop(2)), [Effect::Signal(15)]);
-        let froze = Input::Froze {
-            ticket: 1,
-            done: true,
-        };
+        let froze = Input::Froze { ticket: 1, done: true };
         let effects = lifecycle.step(froze);
         assert_eq!(effects.last(), Some(&Effect::Thaw(None)));
         // The container exits during the freeze.

@@ -48,10 +48,7 @@ mod tests {
         let mut lifecycle = Lifecycle::running(false);
         lifecycle.step(stop(1));
         lifecycle.step(restart(2));
-        lifecycle.step(Input::Remove {
-            ticket: 3,
-            force: true,
-        });
+        lifecycle.step(Input::Remove { ticket: 3, force: true });
         let stuck = |ticket| Effect::Outcome(ticket, Outcome::Stuck);
         assert_eq!(lifecycle.step(Input::Stuck), [stuck(1), stuck(2), stuck(3)]);
         assert_eq!(lifecycle.step(Input::Stuck), []);

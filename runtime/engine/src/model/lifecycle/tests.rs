@@ -83,13 +83,7 @@ fn stop_kills_after_the_grace_time() {
             signal: TERM,
             grace: Grace::Seconds(3),
         },
-        &[
-            Effect::Signal(TERM),
-            Effect::ArmGrace {
-                number: 1,
-                seconds: 3,
-            },
-        ],
+        &[Effect::Signal(TERM), Effect::ArmGrace { number: 1, seconds: 3 }],
     );
     check(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
     check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
@@ -219,10 +213,7 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
             Effect::Emit(LifecycleEvent::Started),
             done(1),
             Effect::Signal(TERM),
-            Effect::ArmGrace {
-                number: 1,
-                seconds: 5,
-            },
+            Effect::ArmGrace { number: 1, seconds: 5 },
         ],
     );
 }
@@ -232,10 +223,7 @@ fn force_removes_a_running_container() {
     let mut lifecycle = started(false);
     check(
         &mut lifecycle,
-        Input::Remove {
-            ticket: 2,
-            force: true,
-        },
+        Input::Remove { ticket: 2, force: true },
         &[Effect::Signal(9)],
     );
     check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
@@ -365,11 +353,7 @@ fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
 }
 
 /// Applies an input and returns the completions for its freeze, thaw and drain effects.
-fn apply(
-    lifecycle: &mut Lifecycle,
-    input: Input,
-    open: &mut std::collections::BTreeSet<Ticket>,
-) -> Vec<Input> {
+fn apply(lifecycle: &mut Lifecycle, input: Input, open: &mut std::collections::BTreeSet<Ticket>) -> Vec<Input> {
     let mut completions = Vec::new();
     for effect in lifecycle.step(input) {
         if let Effect::Outcome(ticket, _) | Effect::Deliver { ticket, .. } = effect {
@@ -398,11 +382,7 @@ fn policy_restarts_until_manual_stop() {
     let wait = |number, milliseconds| Effect::ArmRestart { number, milliseconds };
     check(&mut lifecycle, Input::Cleaned, &[wait(1, 100)]);
     let remove = |ticket| Input::Remove { ticket, force: false };
-    check(
-        &mut lifecycle,
-        remove(2),
-        &[Effect::Outcome(2, Outcome::StillRunning)],
-    );
+    check(&mut lifecycle, remove(2), &[Effect::Outcome(2, Outcome::StillRunning)]);
     check(&mut lifecycle, Input::RestartDue(0), &[]);
     check(&mut lifecycle, Input::RestartDue(1), &[Effect::Launch]);
     check(
@@ -420,11 +400,7 @@ fn policy_restarts_until_manual_stop() {
     check(
         &mut lifecycle,
         stop,
-        &[
-            Effect::CancelRestart,
-            Effect::Emit(LifecycleEvent::Stopped),
-            done(3),
-        ],
+        &[Effect::CancelRestart, Effect::Emit(LifecycleEvent::Stopped), done(3)],
     );
     check(&mut lifecycle, Input::RestartDue(2), &[]);
     // A manual start resets the backoff.
@@ -455,11 +431,7 @@ fn kill_between_runs_cancels_restarts() {
     assert_eq!(lifecycle.phase(), Phase::Idle);
     let mut lifecycle = exited();
     lifecycle.step(Input::Cleaned);
-    check(
-        &mut lifecycle,
-        kill(2, SIGKILL),
-        &[Effect::CancelRestart, done(2)],
-    );
+    check(&mut lifecycle, kill(2, SIGKILL), &[Effect::CancelRestart, done(2)]);
     check(&mut lifecycle, Input::RestartDue(1), &[]);
     // The next launch is already in progress.
     let mut lifecycle = exited();
@@ -505,10 +477,6 @@ fn failed_start_is_retried_unless_manual() {
         grace: Grace::Endless,
     };
     lifecycle.step(stop);
-    check(
-        &mut lifecycle,
-        Input::LaunchFailed,
-        &[Effect::CancelRestart, done(4)],
-    );
+    check(&mut lifecycle, Input::LaunchFailed, &[Effect::CancelRestart, done(4)]);
     assert_eq!(lifecycle.phase(), Phase::Idle);
 }

@@ -117,10 +117,7 @@ impl Attachment {
 
 impl TargetAlias {
     /// Parses a link on a user-defined network, where the target need not exist yet.
-    pub(crate) fn parse_deferred(
-        link: &str,
-        id_of: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Self, NetworkFailure> {
+    pub(crate) fn parse_deferred(link: &str, id_of: &dyn Fn(&str) -> Option<String>) -> Result<Self, NetworkFailure> {
         Self::parse(link, &|name| id_of(name).or_else(|| Some(name.to_owned())))
     }
 
@@ -169,10 +166,7 @@ fn is_valid_name(text: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(letter)
 }
 
-fn parse_address<T: std::str::FromStr>(
-    option: &'static str,
-    text: &str,
-) -> Result<Option<T>, NetworkFailure> {
+fn parse_address<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<Option<T>, NetworkFailure> {
     if text.is_empty() {
         return Ok(None);
     }

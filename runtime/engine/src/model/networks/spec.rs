@@ -62,9 +62,7 @@ pub(crate) fn resolve_network(
         internal: request.internal,
         masquerade: options.masquerade,
         connected: options.enable_icc,
-        bridge: options
-            .name
-            .unwrap_or_else(|| networks.interface(default_bridge, id)),
+        bridge: options.name.unwrap_or_else(|| networks.interface(default_bridge, id)),
         subnet: (Ipv4Addr::UNSPECIFIED, 0),
         gateway: Ipv4Addr::UNSPECIFIED,
         range: None,
@@ -85,10 +83,9 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
     let pairs = request.labels.iter().chain(&request.options);
     let text: usize = pairs.map(|(key, value)| key.len() + value.len()).sum();
     if text + request.name.len() > MAX_METADATA_BYTES {
-        return Err(NetworkFailure::Refused(
-            "name, labels and options of a network are over the limit of 16 KiB",
-        )
-        .into());
+        return Err(
+            NetworkFailure::Refused("name, labels and options of a network are over the limit of 16 KiB").into(),
+        );
     }
     let plain = |letter: char| !letter.is_control() && letter != '/';
     if request.name.trim().is_empty() || !request.name.chars().all(plain) {
@@ -163,8 +160,7 @@ impl Options {
             match key.as_str() {
                 "com.docker.network.bridge.name" => {
                     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-                    let fits = (1..=super::MAX_INTERFACE_NAME_LEN).contains(&value.len())
-                        && value.bytes().all(plain);
+                    let fits = (1..=super::MAX_INTERFACE_NAME_LEN).contains(&value.len()) && value.bytes().all(plain);
                     if !fits || value == "." || value == ".." {
                         return Err(invalid("not a name of an interface").into());
                     }
@@ -231,9 +227,7 @@ fn ipv4(
                 "every ip-range or gateway must have a corresponding subnet",
             ));
         }
-        networks
-            .free_subnet(&spec.used)
-            .ok_or(NetworkFailure::NoSubnetLeft)?
+        networks.free_subnet(&spec.used).ok_or(NetworkFailure::NoSubnetLeft)?
     } else {
         let (address, length): (Ipv4Addr, u8) = parse_cidr("subnet", &config.subnet)?;
         if !PREFIXES.contains(&length) {
@@ -274,11 +268,7 @@ fn ipv4(
     if !config.ip_range.is_empty() {
         let part: (Ipv4Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
         if part.1 < length || part.1 > 32 || !berth_plan::ipam::overlap(part, network.subnet) {
-            return Err(invalid(
-                "ip-range",
-                &config.ip_range,
-                "it is not a part of the subnet",
-            ));
+            return Err(invalid("ip-range", &config.ip_range, "it is not a part of the subnet"));
         }
         network.range = Some(part);
     }
@@ -355,19 +345,12 @@ fn range6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Option<(Ipv6Add
     }
     let (address, length): (Ipv6Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
     if length < subnet.1 || masked6(address, subnet.1) != subnet.0 {
-        return Err(invalid(
-            "ip-range",
-            &config.ip_range,
-            "it is not a part of the subnet",
-        ));
+        return Err(invalid("ip-range", &config.ip_range, "it is not a part of the subnet"));
     }
     Ok(Some((masked6(address, length), length)))
 }
 
-fn auxiliary_ipv6(
-    config: &IpamConfig,
-    subnet: (Ipv6Addr, u8),
-) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
+fn auxiliary_ipv6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
     let address = |(name, text): (&String, &String)| {
         let address: Ipv6Addr = text
             .parse()

@@ -47,17 +47,10 @@ fn create(networks: &mut Networks, request: &str) -> String {
 #[test]
 fn create_requests_are_validated() {
     let mut all = networks();
-    let mut check =
-        |request: &str, expected: &str| assert_eq!(create(&mut all, request), expected, "{request}");
-    check(
-        r#"{"Name":"a"}"#,
-        "172.18.0.0/16 via 172.18.0.1 on berth0000101234",
-    );
+    let mut check = |request: &str, expected: &str| assert_eq!(create(&mut all, request), expected, "{request}");
+    check(r#"{"Name":"a"}"#, "172.18.0.0/16 via 172.18.0.1 on berth0000101234");
     check(r#"{"Name":"a"}"#, "network with name a already exists");
-    check(
-        r#"{"Name":"b","Driver":"overlay"}"#,
-        "plugin \"overlay\" not found",
-    );
+    check(r#"{"Name":"b","Driver":"overlay"}"#, "plugin \"overlay\" not found");
     check(
         r#"{"Name":"bridge"}"#,
         "operation is not permitted on predefined bridge network",
@@ -87,10 +80,7 @@ fn create_requests_are_validated() {
         "every ip-range or gateway must have a corresponding subnet",
     );
     let elsewhere = "invalid address 10.1.3.1: It does not belong to any of this network's subnets";
-    check(
-        &subnet(r#"{"Subnet":"10.1.2.0/24","Gateway":"10.1.3.1"}"#),
-        elsewhere,
-    );
+    check(&subnet(r#"{"Subnet":"10.1.2.0/24","Gateway":"10.1.3.1"}"#), elsewhere);
     check(
         &subnet(r#"{"Subnet":"10.1.2.0/24","IPRange":"10.1.0.0/16"}"#),
         "invalid ip-range: \"10.1.0.0/16\": it is not a part of the subnet",
@@ -99,15 +89,13 @@ fn create_requests_are_validated() {
         &subnet(r#"{"Subnet":"10.1.2.3/24","Gateway":"10.1.2.254"}"#),
         "10.1.2.0/24 via 10.1.2.254 on berth0000201234",
     );
-    let six = r#"{"Name":"six","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"fd00:1::/64"},{"Subnet":"10.2.0.0/24"}]}}"#;
+    let six =
+        r#"{"Name":"six","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"fd00:1::/64"},{"Subnet":"10.2.0.0/24"}]}}"#;
     check(
         six,
         "10.2.0.0/24 via 10.2.0.1 on berth0000301234 and fd00:1::/64 via fd00:1::1",
     );
-    check(
-        &six.replace("\"six\"", "\"seven\"").replace("10.2", "10.3"),
-        overlap,
-    );
+    check(&six.replace("\"six\"", "\"seven\"").replace("10.2", "10.3"), overlap);
     check(
         r#"{"Name":"local","EnableIPv6":true}"#,
         "172.19.0.0/16 via 172.19.0.1 on berth0000401234 and fd00:401:2345::/64 via fd00:401:2345::1",
@@ -129,11 +117,8 @@ fn addresses_are_allocated_exclusively() {
     };
     let plain = attachment("{}").expect("nothing special");
     let id = "c".repeat(64);
-    let endpoints: Vec<Address> = std::iter::from_fn(|| {
-        all.allocate_endpoint(&plain, &id, "eth0".to_owned(), new_id())
-            .ok()
-    })
-    .collect();
+    let endpoints: Vec<Address> =
+        std::iter::from_fn(|| all.allocate_endpoint(&plain, &id, "eth0".to_owned(), new_id()).ok()).collect();
     let found: Vec<String> = endpoints
         .iter()
         .flat_map(Address::all)
@@ -210,10 +195,7 @@ fn invalid_endpoint_settings_are_rejected() {
         "invalid link: \"db:a b\": NAME:ALIAS is expected"
     );
     assert_eq!(
-        attachment(r#"{"Links":["db"]}"#)
-            .expect("it may come later")
-            .links[0]
-            .target,
+        attachment(r#"{"Links":["db"]}"#).expect("it may come later").links[0].target,
         "db"
     );
 }
@@ -253,12 +235,10 @@ fn ipv6_addresses_come_from_ip_range() {
         &|_| None,
     )
     .expect("nothing special");
-    let six: Vec<String> = std::iter::from_fn(|| {
-        all.allocate_endpoint(&in_range, "c", "eth0".to_owned(), new_id())
-            .ok()
-    })
-    .take(9)
-    .filter_map(|endpoint| Some(endpoint.endpoint?.ipv6?.address.to_string()))
-    .collect();
+    let six: Vec<String> =
+        std::iter::from_fn(|| all.allocate_endpoint(&in_range, "c", "eth0".to_owned(), new_id()).ok())
+            .take(9)
+            .filter_map(|endpoint| Some(endpoint.endpoint?.ipv6?.address.to_string()))
+            .collect();
     assert_eq!(six[..1], ["fd00:8::10"]);
 }

@@ -144,11 +144,7 @@ mod tests {
             assert_eq!(config.cmd.expect("a value").0, ["x"], "{nothing}");
             assert_eq!(config.entrypoint.expect("a value").0, ["/bin/sh"], "{nothing}");
             assert_eq!(config.shell.expect("a value"), ["/bin/ash", "-c"], "{nothing}");
-            assert_eq!(
-                (config.user.as_str(), config.labels.len()),
-                ("me", 1),
-                "{nothing}"
-            );
+            assert_eq!((config.user.as_str(), config.labels.len()), ("me", 1), "{nothing}");
         }
         let config = merge_with(
             r#"{"Env":["A=b"],"Cmd":["y"],"Labels":{"z":"1"},"ExposedPorts":{"6/tcp":{}},"Volumes":{"/w":{}}}"#,
@@ -156,11 +152,7 @@ mod tests {
         assert_eq!(config.env, ["A=b", "Q=1"]);
         assert_eq!(config.cmd.expect("a value").0, ["y"]);
         assert_eq!(
-            (
-                config.labels.len(),
-                config.exposed_ports.len(),
-                config.volumes.len()
-            ),
+            (config.labels.len(), config.exposed_ports.len(), config.volumes.len()),
             (2, 2, 2)
         );
     }

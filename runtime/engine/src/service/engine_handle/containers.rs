@@ -174,11 +174,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the update is invalid or cannot be applied.
-    pub async fn update(
-        self,
-        reference: &str,
-        mut changes: HostConfig,
-    ) -> Result<Vec<&'static str>, Failure> {
+    pub async fn update(self, reference: &str, mut changes: HostConfig) -> Result<Vec<&'static str>, Failure> {
         let is_weight_unsupported = changes.blkio_weight != 0 && self.0.host_info().io_weight.is_none();
         if is_weight_unsupported {
             changes.blkio_weight = 0;
@@ -194,12 +190,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the container is running or the request is invalid.
-    pub async fn configure(
-        self,
-        reference: &str,
-        request: CreateRequest,
-        sets_networks: bool,
-    ) -> Result<(), Failure> {
+    pub async fn configure(self, reference: &str, request: CreateRequest, sets_networks: bool) -> Result<(), Failure> {
         self.0.handle.configure(reference, request, sets_networks).await
     }
 
@@ -207,16 +198,9 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the engine is shutting down.
-    pub async fn prune(
-        self,
-        should_prune: impl Fn(&Container) -> bool + Send,
-    ) -> Result<(Vec<String>, u64), Failure> {
-        let idle = |container: &Container| {
-            matches!(
-                container.run.status,
-                Status::Created | Status::Exited | Status::Dead
-            )
-        };
+    pub async fn prune(self, should_prune: impl Fn(&Container) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
+        let idle =
+            |container: &Container| matches!(container.run.status, Status::Created | Status::Exited | Status::Dead);
         let mut candidates = self.list().await?;
         candidates.retain(|container| idle(container) && should_prune(container));
         let mut deleted = Vec::new();
@@ -344,23 +328,14 @@ impl Containers<'_> {
     pub(super) fn emit(self, container: &Container, action: &str, more: BTreeMap<String, String>) {
         let mut attributes = container.attributes();
         attributes.extend(more);
-        self.0
-            .events
-            .publish("container", action, &container.id, attributes);
+        self.0.events.publish("container", action, &container.id, attributes);
     }
 }
 
 fn has_links(request: &CreateRequest) -> bool {
     let endpoints = request.networking_config.endpoints_config.values().flatten();
     let named = endpoints.flat_map(|endpoint| endpoint.links.iter().flatten());
-    request
-        .host_config
-        .links
-        .iter()
-        .flatten()
-        .chain(named)
-        .next()
-        .is_some()
+    request.host_config.links.iter().flatten().chain(named).next().is_some()
 }
 
 /// Checks that `--mount` bind sources exist; `-v` sources are created on demand.

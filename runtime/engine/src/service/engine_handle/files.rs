@@ -114,19 +114,9 @@ impl Files {
     ///
     /// # Errors
     /// If the path is not a writable directory or the archive is invalid.
-    pub fn extract(
-        &self,
-        path: &str,
-        archive: impl Read + Send,
-        keep_files: bool,
-        chown: bool,
-    ) -> Result<(), Failure> {
+    pub fn extract(&self, path: &str, archive: impl Read + Send, keep_files: bool, chown: bool) -> Result<(), Failure> {
         let actions = &self.engine.actions;
-        let owner = if chown {
-            actions.account_of(&self.held)?
-        } else {
-            None
-        };
+        let owner = if chown { actions.account_of(&self.held)? } else { None };
         let options = ExtractOptions {
             keep_files,
             owner,

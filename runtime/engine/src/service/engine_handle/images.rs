@@ -131,11 +131,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If the archive or an instruction is invalid, or on I/O errors.
-    pub async fn import(
-        self,
-        archive: impl Read + Send + 'static,
-        options: Import,
-    ) -> Result<Image, Failure> {
+    pub async fn import(self, archive: impl Read + Send + 'static, options: Import) -> Result<Image, Failure> {
         let name = options.name.clone();
         let imported = self.0.actions.with_images_low_priority(move |images| {
             let Import {
@@ -184,11 +180,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If a container uses the image, or it has several tags.
-    pub async fn remove(
-        self,
-        reference: &str,
-        options: RemoveImageOptions,
-    ) -> Result<Vec<RemovedImageItem>, Failure> {
+    pub async fn remove(self, reference: &str, options: RemoveImageOptions) -> Result<Vec<RemovedImageItem>, Failure> {
         let guard = self.0.removal_lock.write().await;
         let used = users(&self.0.handle.list().await?);
         let id = self.find(reference).await?.id;
@@ -256,10 +248,7 @@ impl Images<'_> {
         for (id, removed) in &removed {
             self.emit_removed(id, removed);
         }
-        Ok((
-            removed.into_iter().map(|(_, removed)| removed).collect(),
-            reclaimed,
-        ))
+        Ok((removed.into_iter().map(|(_, removed)| removed).collect(), reclaimed))
     }
 
     /// The `BuildCache` rows of `system df`.
@@ -275,11 +264,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If there is no such image, or reading or writing fails.
-    pub async fn write_files(
-        self,
-        reference: &str,
-        mut writer: impl Write + Send + 'static,
-    ) -> Result<(), Failure> {
+    pub async fn write_files(self, reference: &str, mut writer: impl Write + Send + 'static) -> Result<(), Failure> {
         let id = self.find(reference).await?.id;
         let opened = self
             .0

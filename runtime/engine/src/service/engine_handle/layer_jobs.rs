@@ -108,10 +108,7 @@ impl LayerJobs {
             };
             work.stage.send_replace(end);
         });
-        let job = Arc::new(LayerJob {
-            stage: receiver,
-            task,
-        });
+        let job = Arc::new(LayerJob { stage: receiver, task });
         running.insert(layer.diff_id.clone(), Arc::downgrade(&job));
         job
     }
@@ -159,12 +156,7 @@ impl LayerWork {
 
     /// One download attempt. Sets `resumed` if a partial file existed.
     async fn attempt(&self, resumed: &mut bool) -> Result<(), Failure> {
-        let permit = self
-            .jobs
-            .downloads
-            .acquire()
-            .await
-            .map_err(|_| Failure::Stopping)?;
+        let permit = self.jobs.downloads.acquire().await.map_err(|_| Failure::Stopping)?;
         let (digest, size) = (self.archive.digest.clone(), self.archive.size);
         let opened = self.actions.with_images(move |images| {
             let path = images.partial_download_path(&digest)?;
@@ -198,12 +190,7 @@ impl LayerWork {
             result
         };
         let unpacking = async {
-            let _permit = self
-                .jobs
-                .unpackers
-                .acquire()
-                .await
-                .map_err(|_| Failure::Stopping)?;
+            let _permit = self.jobs.unpackers.acquire().await.map_err(|_| Failure::Stopping)?;
             let layer = self.layer.clone();
             let taken = self
                 .actions

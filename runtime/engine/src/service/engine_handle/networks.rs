@@ -71,12 +71,7 @@ impl Networks<'_> {
     ///
     /// # Errors
     /// If it is already connected or no address is available.
-    pub async fn connect(
-        self,
-        reference: &str,
-        container: &str,
-        settings: EndpointSettings,
-    ) -> Result<(), Failure> {
+    pub async fn connect(self, reference: &str, container: &str, settings: EndpointSettings) -> Result<(), Failure> {
         self.0.handle.connect(reference, container, settings).await
     }
 
@@ -110,10 +105,7 @@ impl Networks<'_> {
         let mut candidates = self.list().await?;
         candidates.retain(|view| {
             let network = &view.network;
-            !network.is_default_bridge()
-                && view.rows.is_empty()
-                && !is_referenced(network)
-                && should_prune(network)
+            !network.is_default_bridge() && view.rows.is_empty() && !is_referenced(network) && should_prune(network)
         });
         let mut deleted = Vec::new();
         for NetworkView { network, .. } in candidates {

@@ -58,18 +58,13 @@ pub enum PullEvent {
 type EventSender = mpsc::Sender<PullEvent>;
 
 /// The manifest for this host's architecture: `fetched` itself, or an entry of that index.
-async fn manifest_for_host(
-    repository: &Repository,
-    name: &Reference,
-    fetched: Vec<u8>,
-) -> Result<Vec<u8>, Failure> {
+async fn manifest_for_host(repository: &Repository, name: &Reference, fetched: Vec<u8>) -> Result<Vec<u8>, Failure> {
     let index: Index = serde_json::from_slice(&fetched).unwrap_or_default();
     if index.manifests.is_empty() {
         return Ok(fetched);
     }
     let for_host = index.for_platform(architecture());
-    let for_host =
-        for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(architecture().to_owned()))?;
+    let for_host = for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(architecture().to_owned()))?;
     let for_host = repository.manifest(&for_host.digest).await;
     Ok(for_host.map_err(|error| pull_error(name, &error))?.bytes.to_vec())
 }
@@ -88,10 +83,7 @@ impl Images<'_> {
         let repository = registries.repository(name.registry(), name.repository(), request.credentials);
         let repository = Arc::new(repository);
         let names = if request.all_tags {
-            let tags = repository
-                .tags()
-                .await
-                .map_err(|error| pull_error(&name, &error))?;
+            let tags = repository.tags().await.map_err(|error| pull_error(&name, &error))?;
             tags.iter().filter_map(|tag| name.with_tag(tag).ok()).collect()
         } else {
             vec![name]
@@ -121,10 +113,7 @@ impl Images<'_> {
             let by_digest = name.with_digest(&described.digest);
             let text = by_digest.to_string();
             // An image with a missing layer is pulled again.
-            let complete = self
-                .0
-                .actions
-                .with_images(move |images| images.resolve_complete(&text));
+            let complete = self.0.actions.with_images(move |images| images.resolve_complete(&text));
             if complete.await.is_ok() {
                 send_progress(events, started).await?;
                 return self.tag_existing(name, &by_digest, events).await;
@@ -170,17 +159,11 @@ impl Images<'_> {
                 .await?;
         }
         let image = completed?;
-        self.report_pulled(&image.id, name, &by_digest, is_new, events)
-            .await
+        self.report_pulled(&image.id, name, &by_digest, is_new, events).await
     }
 
     /// Finishes a pull whose image already exists, updating only the tag.
-    async fn tag_existing(
-        self,
-        name: &Reference,
-        by_digest: &Reference,
-        events: &EventSender,
-    ) -> Result<(), Failure> {
+    async fn tag_existing(self, name: &Reference, by_digest: &Reference, events: &EventSender) -> Result<(), Failure> {
         let image = self.find(&by_digest.to_string()).await?;
         let mut is_new = false;
         if name.tag().is_some() {
@@ -190,14 +173,10 @@ impl Images<'_> {
                 .map_or(true, |other| other.id != image.id);
             if is_new {
                 let (from, to) = (image.id.clone(), name.to_string());
-                self.0
-                    .actions
-                    .with_images(move |images| images.tag(&from, &to))
-                    .await?;
+                self.0.actions.with_images(move |images| images.tag(&from, &to)).await?;
             }
         }
-        self.report_pulled(&image.id, name, by_digest, is_new, events)
-            .await
+        self.report_pulled(&image.id, name, by_digest, is_new, events).await
     }
 
     async fn report_pulled(
@@ -259,11 +238,7 @@ impl Images<'_> {
         for (is_missing, layer) in lacking.await? {
             let archive: Descriptor = layer.archive.clone().unwrap_or_default();
             if is_missing {
-                send_progress(
-                    events,
-                    PullEvent::Layer(archive.digest.clone(), LayerStage::Waiting),
-                )
-                .await?;
+                send_progress(events, PullEvent::Layer(archive.digest.clone(), LayerStage::Waiting)).await?;
                 missing.push((layer, archive));
             } else {
                 send_progress(events, PullEvent::LayerExists(archive.digest)).await?;

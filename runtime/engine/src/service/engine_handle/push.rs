@@ -100,10 +100,7 @@ impl Images<'_> {
         };
         send_progress(&events, started).await?;
         let names = names.map_err(|_| Failure::Registry {
-            message: format!(
-                "An image does not exist locally with the tag: {}",
-                name.familiar_name()
-            ),
+            message: format!("An image does not exist locally with the tag: {}", name.familiar_name()),
             kind: RegistryErrorKind::NotFound,
         })?;
         for name in names {
@@ -112,12 +109,7 @@ impl Images<'_> {
         Ok(())
     }
 
-    async fn push_one(
-        self,
-        repository: &Repository,
-        name: &Reference,
-        events: &EventSender,
-    ) -> Result<(), Failure> {
+    async fn push_one(self, repository: &Repository, name: &Reference, events: &EventSender) -> Result<(), Failure> {
         let image = self.find(&name.to_string()).await?;
         let text = name.to_string();
         let outgoing = self
@@ -139,15 +131,9 @@ impl Images<'_> {
             .await?;
         let config = Bytes::copy_from_slice(&outgoing.config);
         let document = || stream::iter([Ok(config.clone())]);
-        let uploaded = repository
-            .upload(&outgoing.config_descriptor, &from, document)
-            .await;
+        let uploaded = repository.upload(&outgoing.config_descriptor, &from, document).await;
         uploaded?;
-        let put = repository.put_manifest(
-            name.version(),
-            &outgoing.manifest,
-            &outgoing.descriptor.media_type,
-        );
+        let put = repository.put_manifest(name.version(), &outgoing.manifest, &outgoing.descriptor.media_type);
         put.await?;
         let done = PushEvent::Done {
             tag: name.version().to_owned(),

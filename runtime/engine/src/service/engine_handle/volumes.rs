@@ -90,10 +90,7 @@ impl Volumes<'_> {
     ///
     /// # Errors
     /// If the engine is shutting down.
-    pub async fn prune(
-        self,
-        should_prune: impl Fn(&Volume) -> bool + Send,
-    ) -> Result<(Vec<String>, u64), Failure> {
+    pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
         // Only rename under the lock; the files are deleted after it is released.
         let guard = self.0.removal_lock.write().await;
         let used = self.used().await?;

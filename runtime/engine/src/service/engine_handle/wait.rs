@@ -40,11 +40,7 @@ impl Containers<'_> {
 impl ExitWaiter {
     fn new(condition: Condition, run: watch::Receiver<RunState>) -> Self {
         let exits = run.borrow().exits;
-        Self {
-            condition,
-            exits,
-            run,
-        }
+        Self { condition, exits, run }
     }
 
     /// Returns the exit code once the condition holds; `None` if the engine stops first.

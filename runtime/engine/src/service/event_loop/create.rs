@@ -35,9 +35,7 @@ impl EventLoop {
         };
         normalize_pseudo_networks(&mut spec.request);
         let given = self.references(&spec.request)?;
-        let mut resolved = self
-            .actions
-            .resolve(&spec.request, &spec.image, &id, &name, &given)?;
+        let mut resolved = self.actions.resolve(&spec.request, &spec.image, &id, &name, &given)?;
         self.pin_modes_to_ids(&given, &mut resolved.host_config);
         drain::drain_time(&resolved.config.labels)?;
         LabelChecks::from_labels(&resolved.config.labels, None)?;

@@ -92,8 +92,7 @@ impl DnsState {
                 .containers
                 .get(&id)
                 .filter(|entry| is_enabled && is_resolvable(entry));
-            let placed =
-                present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
+            let placed = present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
             let Some((container, network_state)) = placed else {
                 self.linked.remove(&id);
                 changes

@@ -11,10 +11,7 @@ use crate::model::network_failure::NetworkFailure;
 
 impl EventLoop {
     /// The addresses and the links that a container starts with.
-    pub(super) fn prepare_network_state(
-        &mut self,
-        container: &Container,
-    ) -> Result<NetworkState, LaunchFailure> {
+    pub(super) fn prepare_network_state(&mut self, container: &Container) -> Result<NetworkState, LaunchFailure> {
         let linked = self.link_targets().linked(container)?;
         let mut endpoints = Vec::new();
         if self.actions.wants_address(&container.spec) {

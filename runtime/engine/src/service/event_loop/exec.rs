@@ -43,11 +43,7 @@ impl EventLoop {
         if !self.execs.insert(exec) {
             return Err(Failure::TooManyExecs(MAX_EXECS));
         }
-        self.emit(
-            &container,
-            &format!("exec_create: {command}"),
-            [("execID", id.clone())],
-        );
+        self.emit(&container, &format!("exec_create: {command}"), [("execID", id.clone())]);
         Ok(id)
     }
 

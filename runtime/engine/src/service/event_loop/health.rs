@@ -52,9 +52,8 @@ impl EventLoop {
 
     fn is_current_probe(&self, id: &str, number: u64) -> bool {
         let entry = self.containers.get(id);
-        let current = |entry: &super::Entry| {
-            entry.probe_generation == number && entry.lifecycle.phase() == Phase::Running
-        };
+        let current =
+            |entry: &super::Entry| entry.probe_generation == number && entry.lifecycle.phase() == Phase::Running;
         !self.closed && entry.is_some_and(current)
     }
 
@@ -145,11 +144,7 @@ impl EventLoop {
             self.publish_registrations();
             let container = Arc::clone(&self.containers[id].container);
             if let Some(health) = &container.run.health {
-                self.emit(
-                    &container,
-                    &format!("health_status: {}", health.status.as_str()),
-                    [],
-                );
+                self.emit(&container, &format!("health_status: {}", health.status.as_str()), []);
             }
         }
         self.arm_probe(id);
@@ -167,11 +162,7 @@ impl EventLoop {
     }
 
     fn suppress_registration(&mut self, id: &str, reason: String) {
-        tracing::warn!(
-            container = id,
-            reason,
-            "temporarily removed from service discovery"
-        );
+        tracing::warn!(container = id, reason, "temporarily removed from service discovery");
         let since = clock::now();
         self.update_in_memory(id, |container| {
             container.run.damped = Some(Damped { reason, since });
@@ -198,9 +189,7 @@ impl EventLoop {
     pub(super) fn damping_over(&mut self, id: &str) {
         let (entry, now) = (self.containers.get(id), Instant::now());
         let is_over = |entry: &super::Entry| {
-            entry.container.run.damped.is_some()
-                && entry.damping.is_over(now)
-                && entry.exit_damping.is_over(now)
+            entry.container.run.damped.is_some() && entry.damping.is_over(now) && entry.exit_damping.is_over(now)
         };
         if entry.is_some_and(is_over) {
             self.update_in_memory(id, |container| {

@@ -31,11 +31,7 @@ impl Container {
     /// Adds the link variables to a process's environment, without overriding existing ones.
     pub(super) fn add_link_variables(&self, env: &mut Vec<String>) {
         let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
-        let given = self
-            .run
-            .place
-            .iter()
-            .flat_map(|network_state| &network_state.link_env);
+        let given = self.run.place.iter().flat_map(|network_state| &network_state.link_env);
         let given: Vec<String> = given
             .filter(|variable| env.iter().all(|own| name(own) != name(variable)))
             .cloned()
@@ -83,11 +79,7 @@ impl LinkTargets<'_> {
         };
         let mut link = TargetAlias::parse_deferred(text, &id_of)?;
         self.add_service(&mut link, services)?;
-        if link.service.is_some() {
-            Ok(link)
-        } else {
-            Err(missing)
-        }
+        if link.service.is_some() { Ok(link) } else { Err(missing) }
     }
 
     /// Points a link at a service if no local container matches. `services` has those of the container's other links.
@@ -114,10 +106,7 @@ impl LinkTargets<'_> {
     pub(super) fn linked(&self, container: &Container) -> Result<ResolvedLinks, LaunchFailure> {
         let mut linked = ResolvedLinks::default();
         // On a user-defined network a link is only a DNS alias.
-        let named = container
-            .attachments
-            .iter()
-            .flat_map(|attachment| &attachment.links);
+        let named = container.attachments.iter().flat_map(|attachment| &attachment.links);
         for link in container.links.iter().chain(named) {
             let ports = link.service.iter();
             for port in ports.flat_map(|service| self.service_ports(link, service)) {
@@ -131,10 +120,7 @@ impl LinkTargets<'_> {
             let own = &container.name;
             if let Some(service) = &link.service {
                 linked.hosts.push(links::service_host(link, service));
-                let ports = linked
-                    .services
-                    .iter()
-                    .filter(|port| port.address == service.address);
+                let ports = linked.services.iter().filter(|port| port.address == service.address);
                 let ports: Vec<_> = ports.map(|port| (port.port, port.protocol.to_string())).collect();
                 let variables = links::environment(own, link, &ports, service.address, &[]);
                 linked.variables.extend(variables);
@@ -220,11 +206,7 @@ impl EventLoop {
 }
 
 /// The address of a linked container, which must be running.
-fn address_of(
-    target: &Container,
-    container: &Container,
-    link: &TargetAlias,
-) -> Result<Ipv4Addr, LaunchFailure> {
+fn address_of(target: &Container, container: &Container, link: &TargetAlias) -> Result<Ipv4Addr, LaunchFailure> {
     let conflict = |message: String| LaunchFailure {
         message,
         kind: LaunchFailureKind::Conflict,

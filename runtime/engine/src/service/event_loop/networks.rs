@@ -14,9 +14,7 @@ use crate::model::error::Failure;
 use crate::model::inputs::{NetworkCommand, NetworkInput, NetworkRow, NetworkView, Reply};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
-use crate::model::networks::{
-    Network, NetworkPhase, NetworkSpec, attachments, find_pseudo_network, resolve_network,
-};
+use crate::model::networks::{Network, NetworkPhase, NetworkSpec, attachments, find_pseudo_network, resolve_network};
 
 const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 
@@ -168,9 +166,7 @@ impl EventLoop {
             return drop(reply.send(Err(NetworkFailure::Predefined(name.to_owned()).into())));
         }
         let network = match self.networks.find(reference) {
-            Ok(network) if network.is_default_bridge() => {
-                Err(NetworkFailure::Predefined(network.name.clone()))
-            }
+            Ok(network) if network.is_default_bridge() => Err(NetworkFailure::Predefined(network.name.clone())),
             Ok(network) if !self.rows(&network.id).is_empty() => Err(NetworkFailure::InUse {
                 name: network.name.clone(),
                 id: network.id.clone(),
@@ -228,10 +224,7 @@ impl EventLoop {
     }
 
     /// The networks and links of a create request.
-    pub(super) fn connections(
-        &self,
-        request: &CreateRequest,
-    ) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
+    pub(super) fn connections(&self, request: &CreateRequest) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
         let id_of = |container_ref: &str| self.id_of(container_ref).ok();
         let mut requested = attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
@@ -252,8 +245,7 @@ impl EventLoop {
             }
             return Ok((requested, Vec::new()));
         }
-        let links: Result<Vec<TargetAlias>, _> =
-            links.map(|text| targets.link(text, &mut services)).collect();
+        let links: Result<Vec<TargetAlias>, _> = links.map(|text| targets.link(text, &mut services)).collect();
         Ok((requested, links?))
     }
 
@@ -271,13 +263,7 @@ impl EventLoop {
         Ok(())
     }
 
-    fn connect(
-        &mut self,
-        reference: &str,
-        container_ref: &str,
-        settings: &EndpointSettings,
-        reply: Reply<()>,
-    ) {
+    fn connect(&mut self, reference: &str, container_ref: &str, settings: &EndpointSettings, reply: Reply<()>) {
         match self.begin_connect(reference, container_ref, settings) {
             Ok(Some((id, address))) => {
                 let container = Arc::clone(&self.containers[&id].container);
@@ -313,24 +299,17 @@ impl EventLoop {
             .into());
         }
         if container.attachments.len() >= MAX_NETWORKS_PER_CONTAINER {
-            return Err(
-                NetworkFailure::Refused("too many networks of one container: the limit is 64").into(),
-            );
+            return Err(NetworkFailure::Refused("too many networks of one container: the limit is 64").into());
         }
-        let attachment = Attachment::from_settings(&network, settings, &|container_ref| {
-            self.id_of(container_ref).ok()
-        })?;
+        let attachment =
+            Attachment::from_settings(&network, settings, &|container_ref| self.id_of(container_ref).ok())?;
         let address = match self.containers[&id].lifecycle.phase() {
             Phase::Idle | Phase::Waiting => None,
             Phase::Running => {
                 let used: BTreeSet<&str> = container.interfaces().collect();
                 let mut names = (0..=MAX_NETWORKS_PER_CONTAINER).map(|number| format!("eth{number}"));
-                let interface = names
-                    .find(|name| !used.contains(name.as_str()))
-                    .unwrap_or_default();
-                let mut address = self
-                    .networks
-                    .allocate_endpoint(&attachment, &id, interface, new_id())?;
+                let interface = names.find(|name| !used.contains(name.as_str())).unwrap_or_default();
+                let mut address = self.networks.allocate_endpoint(&attachment, &id, interface, new_id())?;
                 if let Some(endpoint) = &mut address.endpoint {
                     endpoint.routed = !network.internal && !container.is_routed();
                 }
@@ -380,8 +359,7 @@ impl EventLoop {
             id => id?,
         };
         let container = Arc::clone(&self.containers[&id].container);
-        let matches =
-            |attachment: &Attachment| attachment.network == network.id || attachment.network == network.name;
+        let matches = |attachment: &Attachment| attachment.network == network.id || attachment.network == network.name;
         if !self.actions.wants_address(&container.spec) || !container.attachments.iter().any(matches) {
             return Err(NetworkFailure::NotConnected {
                 container: container.id.clone(),
@@ -443,11 +421,7 @@ impl EventLoop {
             .networks
             .get(&address.network)
             .map_or("", |network| network.name.as_str());
-        let attributes = [
-            ("container", container.id.as_str()),
-            ("name", name),
-            ("type", "bridge"),
-        ];
+        let attributes = [("container", container.id.as_str()), ("name", name), ("type", "bridge")];
         let attributes = attributes.map(|(key, value)| (key.to_owned(), value.to_owned()));
         self.events
             .publish("network", action, &address.network, attributes.into());

@@ -82,9 +82,7 @@ impl EventLoop {
             };
             owner = &self.containers.get(joined)?.container;
         }
-        let both_run = [container, owner]
-            .iter()
-            .all(|one| one.run.status == Status::Running);
+        let both_run = [container, owner].iter().all(|one| one.run.status == Status::Running);
         let is_alive = owner.id == container.id
             || container.run.status != Status::Running
             || both_run && proc::share_network(container.run.pid, owner.run.pid);

@@ -18,20 +18,13 @@ pub(crate) struct PendingReplies(Vec<FlushCallback>);
 
 impl fmt::Debug for PendingReplies {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_tuple("PendingReplies")
-            .field(&self.0.len())
-            .finish()
+        formatter.debug_tuple("PendingReplies").field(&self.0.len()).finish()
     }
 }
 
 impl EventLoop {
     /// Replies to a mutating request: after the fsync on success, immediately on error.
-    pub(super) fn reply_when_durable<T: Send + 'static>(
-        &mut self,
-        reply: Reply<T>,
-        result: Result<T, Failure>,
-    ) {
+    pub(super) fn reply_when_durable<T: Send + 'static>(&mut self, reply: Reply<T>, result: Result<T, Failure>) {
         // Send errors are ignored: the client may have disconnected.
         match result {
             Ok(value) => self.when_written(move |written| {

@@ -18,9 +18,7 @@ impl EventLoop {
             Ok(network_state) => network_state,
             Err(failure) => return self.launch_failed(&container.id, &failure),
         };
-        self.update_in_memory(&container.id, |container| {
-            container.run.place = Some(network_state)
-        });
+        self.update_in_memory(&container.id, |container| container.run.place = Some(network_state));
         self.publish_names();
         if let Some(entry) = self.containers.get_mut(&container.id) {
             entry.early_exit = None;
@@ -37,12 +35,7 @@ impl EventLoop {
 
     /// Writes a launch's host changes before they happen, so that they can be undone after a crash; a failed
     /// write aborts the launch. No fsync is awaited, since a power loss leaves nothing to undo.
-    pub(super) fn planned(
-        &mut self,
-        id: &str,
-        plan: Plan,
-        ports: Vec<PortMapping>,
-    ) -> Result<Recorded, RecordError> {
+    pub(super) fn planned(&mut self, id: &str, plan: Plan, ports: Vec<PortMapping>) -> Result<Recorded, RecordError> {
         self.update_in_memory(id, |container| {
             container.run.plan = Some(plan);
             container.run.launching = true;
@@ -81,11 +74,7 @@ impl EventLoop {
         self.refresh_links(id);
         self.step(id, lifecycle::Input::Launched);
         self.arm_probe(id);
-        if let Some(exit) = self
-            .containers
-            .get_mut(id)
-            .and_then(|entry| entry.early_exit.take())
-        {
+        if let Some(exit) = self.containers.get_mut(id).and_then(|entry| entry.early_exit.take()) {
             self.exited(id, exit);
         }
     }
@@ -180,9 +169,7 @@ impl EventLoop {
         if let Some(entry) = self.containers.get_mut(id) {
             // Also keep a damped registration, so that it does not churn.
             let is_damped = entry.container.run.damped.is_some();
-            entry.retained_registration = registration
-                .filter(|found| is_damped || found.is_found())
-                .map(Arc::new);
+            entry.retained_registration = registration.filter(|found| is_damped || found.is_found()).map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
             self.actions.arm_registration_grace(id, exits);
         }

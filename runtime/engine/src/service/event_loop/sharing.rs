@@ -97,8 +97,7 @@ impl EventLoop {
     /// Removes a container's anonymous volumes, unless another container uses them.
     pub(super) fn drop_anonymous(&self, container: &Container) {
         for name in container.anonymous_volumes() {
-            let has =
-                |other: &Container| other.id != container.id && other.volumes().any(|(own, _)| own == name);
+            let has = |other: &Container| other.id != container.id && other.volumes().any(|(own, _)| own == name);
             if self.containers.values().any(|entry| has(&entry.container)) {
                 continue;
             }

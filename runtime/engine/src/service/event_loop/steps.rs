@@ -24,10 +24,7 @@ impl EventLoop {
             Ok(id) => id,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
-        let starts = matches!(
-            change,
-            Change::Start | Change::StartByPolicy | Change::Restart { .. }
-        );
+        let starts = matches!(change, Change::Start | Change::StartByPolicy | Change::Restart { .. });
         if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
@@ -62,8 +59,7 @@ impl EventLoop {
         let spec = &self.containers[&id].container.spec;
         let stop_signal = i32::from(spec.stop_signal);
         let stop_grace = spec.stop_timeout.map_or(Grace::Seconds(DEFAULT_GRACE), grace_of);
-        let signal_or =
-            |signal: Option<i32>| signal.unwrap_or(if stop_signal == 0 { SIGTERM } else { stop_signal });
+        let signal_or = |signal: Option<i32>| signal.unwrap_or(if stop_signal == 0 { SIGTERM } else { stop_signal });
         let input = match change {
             Change::Start => lifecycle::Input::Start(ticket),
             Change::StartByPolicy => lifecycle::Input::StartByPolicy(ticket),
@@ -95,9 +91,8 @@ impl EventLoop {
     /// the container.
     fn take_due(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
-        entry.is_some_and(|entry| {
-            std::mem::take(&mut entry.is_due) && !entry.lifecycle.restarts().is_manually_stopped()
-        })
+        entry
+            .is_some_and(|entry| std::mem::take(&mut entry.is_due) && !entry.lifecycle.restarts().is_manually_stopped())
     }
 
     /// Cancels a container's pending boot start because a client stopped it.
@@ -258,9 +253,7 @@ impl EventLoop {
 
     pub(super) fn restarts<T: Default>(&mut self, id: &str, read: impl FnOnce(&mut RestartState) -> T) -> T {
         let entry = self.containers.get_mut(id);
-        entry
-            .map(|entry| read(entry.lifecycle.restarts()))
-            .unwrap_or_default()
+        entry.map(|entry| read(entry.lifecycle.restarts())).unwrap_or_default()
     }
 
     fn complete_request(&mut self, container: &Container, ticket: Ticket, outcome: Outcome) {

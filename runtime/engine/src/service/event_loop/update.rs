@@ -39,20 +39,14 @@ impl EventLoop {
     }
 
     /// Saves an update. If it is already `applied` to the cgroup, a failed write is only logged.
-    pub(super) fn options_changed(
-        &mut self,
-        id: &str,
-        changes: &HostConfig,
-        applied: bool,
-    ) -> Result<(), Failure> {
+    pub(super) fn options_changed(&mut self, id: &str, changes: &HostConfig, applied: bool) -> Result<(), Failure> {
         let Some(entry) = self.containers.get(id) else {
             return Err(Failure::NoSuchContainer(id.to_owned()));
         };
-        let host =
-            merged(&entry.container.host_config, changes).map_err(|reason| InvalidRequest::Update {
-                id: id.to_owned(),
-                reason,
-            })?;
+        let host = merged(&entry.container.host_config, changes).map_err(|reason| InvalidRequest::Update {
+            id: id.to_owned(),
+            reason,
+        })?;
         let limits = berth_plan::resolve_update(&host, &self.actions.shared.facts)?;
         let policy = Policy::of(&host.restart_policy);
         let change = |container: &mut Container| {

@@ -31,9 +31,7 @@ pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> 
         return Ok(Vec::new());
     }
     let found = match read_database(&directory) {
-        Err(error) if is_full(&error) && fs::remove_file(reserve(data_dir)).is_ok() => {
-            read_database(&directory)
-        }
+        Err(error) if is_full(&error) && fs::remove_file(reserve(data_dir)).is_ok() => read_database(&directory),
         found => found,
     };
     found.map_err(|source| RecordError::Old {

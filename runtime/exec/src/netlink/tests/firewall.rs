@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use super::{
-    BridgeConfig, TABLE, bridge, connect, endpoint, ensure_bridge, in_host_netns, inside, is_unreachable,
-    nft, observed_source, published, serve,
+    BridgeConfig, TABLE, bridge, connect, endpoint, ensure_bridge, in_host_netns, inside, is_unreachable, nft,
+    observed_source, published, serve,
 };
 use crate::firewall::{allow_networks, remove_rules};
 use crate::nft::NetworkConfig;
@@ -34,10 +34,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         ensure_bridge(&own).unwrap();
         nft::ensure_table(TABLE, &own).unwrap();
         allow_networks(TABLE, &networks).unwrap();
-        assert!(
-            !nft::has_filter(2).unwrap(),
-            "no iptables filter table is created"
-        );
+        assert!(!nft::has_filter(2).unwrap(), "no iptables filter table is created");
         let uplink = BridgeConfig {
             name: "uplink0".to_owned(),
             address: Ipv4Addr::new(198, 51, 100, 1),
@@ -61,10 +58,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         }
         inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
         inside(&outside, || observed_source(uplink.address, 8000)).unwrap();
-        assert!(
-            inside(&outside, || is_unreachable(web.address, 80)),
-            "not published"
-        );
+        assert!(inside(&outside, || is_unreachable(web.address, 80)), "not published");
         iptables("-I DOCKER-USER -d 198.51.100.2 -j DROP");
         assert!(inside(&namespace, || is_unreachable(neighbour.address, 80)));
         iptables("-F DOCKER-USER");
@@ -73,10 +67,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         iptables("-A FORWARD -j DOCKER-USER");
         allow_networks(TABLE, &networks).unwrap();
         let forward = iptables("-S FORWARD");
-        assert!(
-            forward.find("-j DOCKER-USER") < forward.find("-j BERTH"),
-            "{forward}"
-        );
+        assert!(forward.find("-j DOCKER-USER") < forward.find("-j BERTH"), "{forward}");
         remove_rules(TABLE).unwrap();
         remove_rules(TABLE).unwrap();
         assert_eq!(iptables("-S"), before);

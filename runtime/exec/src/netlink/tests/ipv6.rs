@@ -5,12 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, U
 use std::os::fd::OwnedFd;
 use std::thread;
 
-use super::super::{
-    BridgeConfig, Endpoint, Endpoint6, Protocol, add_ipv6, ensure_bridge, flush_flows, sysctl,
-};
-use super::{
-    TABLE, TIMEOUT, UNREACHABLE_TIMEOUT, bridge, connect, endpoint, in_host_netns, inside, published,
-};
+use super::super::{BridgeConfig, Endpoint, Endpoint6, Protocol, add_ipv6, ensure_bridge, flush_flows, sysctl};
+use super::{TABLE, TIMEOUT, UNREACHABLE_TIMEOUT, bridge, connect, endpoint, in_host_netns, inside, published};
 use crate::nft::{self, NetworkConfig, PortForward};
 
 const SUBNET: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xbe, 0, 0, 0, 0, 0, 0);
@@ -35,9 +31,7 @@ pub(super) fn with_ipv6(bridge: &BridgeConfig, subnet: Ipv6Addr, last: u8) -> En
 
 /// Starts a server that replies to each connection with the client's address.
 fn serve(namespace: &OwnedFd, port: u16) {
-    let listener = inside(namespace, || {
-        TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap()
-    });
+    let listener = inside(namespace, || TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap());
     thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
@@ -103,11 +97,8 @@ fn ipv6_port_is_reachable_except_via_loopback() {
             let local = TcpListener::bind((Ipv6Addr::LOCALHOST, 8000)).unwrap();
             TcpStream::connect_timeout(&local.local_addr().unwrap(), TIMEOUT).unwrap();
             // The port is not published on IPv4.
-            TcpStream::connect_timeout(
-                &SocketAddr::from((Ipv4Addr::LOCALHOST, 8000)),
-                UNREACHABLE_TIMEOUT,
-            )
-            .unwrap_err();
+            TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, 8000)), UNREACHABLE_TIMEOUT)
+                .unwrap_err();
 
             nft::unpublish_addresses(TABLE, &[IpAddr::V6(own)]).unwrap();
             assert_eq!(nft::list_published(TABLE).unwrap(), []);
@@ -189,9 +180,7 @@ fn ipv6_udp_port_moves_after_conntrack_flush() {
         let client = UdpSocket::bind((address_in(SUBNET, 1), 0)).unwrap();
         let mut buffer = [0; 16];
         for (last, namespace) in [2, 3].into_iter().zip(&namespaces) {
-            let receiver = inside(namespace, || {
-                UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 53)).unwrap()
-            });
+            let receiver = inside(namespace, || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 53)).unwrap());
             receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
             let port = PortForward {
                 protocol: Protocol::Udp,

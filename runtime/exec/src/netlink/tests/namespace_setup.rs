@@ -48,11 +48,7 @@ fn ipv6_is_enabled_only_where_requested() {
         let container = connect(&endpoint(&bridge, 2)).unwrap();
         for namespace in [&loopback_only, &container] {
             assert_eq!(addresses6(namespace), "");
-            assert!(
-                ["all", "default", "lo"]
-                    .iter()
-                    .all(|on| ipv6_is_off(namespace, on))
-            );
+            assert!(["all", "default", "lo"].iter().all(|on| ipv6_is_off(namespace, on)));
         }
         assert!(ipv6_is_off(&container, "eth0"));
         // Gratuitous ARP is enabled only if the address may have had a different MAC.
@@ -60,9 +56,7 @@ fn ipv6_is_enabled_only_where_requested() {
         moved.mac = [2, 0, 0, 0, 0, 9];
         let moved = connect(&moved).unwrap();
         for (namespace, wanted) in [(&container, "0"), (&moved, "1")] {
-            let notify = inside(namespace, || {
-                sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap()
-            });
+            let notify = inside(namespace, || sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap());
             assert_eq!(notify.as_deref(), Some(wanted));
         }
         if sysctl::get("net/ipv6/conf/all/disable_ipv6").unwrap().is_none() {
@@ -102,10 +96,7 @@ fn kernel_echoes_veth_indices() {
             index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
         });
         // Kernels before 6.2 do not echo the indices.
-        assert!(
-            indexes.is_none_or(|indexes| indexes == (outer, inner)),
-            "{indexes:?}"
-        );
+        assert!(indexes.is_none_or(|indexes| indexes == (outer, inner)), "{indexes:?}");
     });
 }
 
@@ -161,10 +152,7 @@ fn failed_setup_leaves_no_interfaces() {
         let mut bad_gateway = endpoint;
         bad_gateway.gateway = Ipv4Addr::new(203, 0, 113, 1);
         let error = connect(&bad_gateway).unwrap_err();
-        assert!(
-            error.to_string().starts_with("changing the default route"),
-            "{error}"
-        );
+        assert!(error.to_string().starts_with("changing the default route"), "{error}");
     });
 }
 

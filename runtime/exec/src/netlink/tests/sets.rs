@@ -29,9 +29,7 @@ fn network(number: u16) -> NetworkConfig {
 /// The tokens of `nft list table`, sorted so that the order of sets and elements does not matter.
 fn listed() -> Vec<String> {
     let table = run_command("nft", &format!("list table inet {TABLE}"));
-    let tokens = table
-        .split([',', ' ', '\t', '\n'])
-        .filter(|token| !token.is_empty());
+    let tokens = table.split([',', ' ', '\t', '\n']).filter(|token| !token.is_empty());
     let mut tokens: Vec<String> = tokens.map(str::to_owned).collect();
     tokens.sort();
     tokens
@@ -55,9 +53,7 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
             "adding all networks at once gives the same table"
         );
         nft::ensure_networks(TABLE, &networks[..999]).unwrap();
-        assert!(
-            !listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())
-        );
+        assert!(!listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned()));
         assert!(!nft::is_intact(TABLE, &networks).unwrap());
     });
 }
@@ -88,8 +84,8 @@ fn subnet_cache_tracks_every_change() {
             subnets.collect::<std::collections::BTreeSet<_>>()
         };
         let many = tempfile::NamedTempFile::new().unwrap();
-        let routes = (0..5_000)
-            .map(|number| format!("route add {}/32 dev two\n", Ipv4Addr::from(0x0b00_0000 + number)));
+        let routes =
+            (0..5_000).map(|number| format!("route add {}/32 dev two\n", Ipv4Addr::from(0x0b00_0000 + number)));
         std::fs::write(&many, routes.collect::<String>()).unwrap();
         let overflowing_batch = format!("-batch {}", many.path().display());
         let mut cache = HostSubnets::default();

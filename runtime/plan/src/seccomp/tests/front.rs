@@ -40,12 +40,7 @@ fn frontend_filter_restricts_syscall_arguments() {
     assert_eq!(call("mprotect", &[0, 4096, 5]), DENIED);
     // Only non-blocking Unix stream socket pairs are allowed.
     assert_eq!(call("socketpair", &[1, 0x8_0801]), Verdict::Allow);
-    for (domain, kind) in [
-        (1, 0x8_0001),
-        (1, 0x8_0802),
-        (2, 0x8_0801),
-        (1 << 32 | 1, 0x8_0801),
-    ] {
+    for (domain, kind) in [(1, 0x8_0001), (1, 0x8_0802), (2, 0x8_0801), (1 << 32 | 1, 0x8_0801)] {
         assert_eq!(call("socketpair", &[domain, kind]), DENIED, "{domain} {kind:#x}");
     }
     assert_eq!(call("sendto", &[3, 1, 1, 0, 0]), Verdict::Allow);

@@ -32,12 +32,7 @@ fn cost() -> u32 {
         let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
         let hidden = hidden.and_then(|cost| cost.parse().ok());
         hidden
-            .inspect(|cost| {
-                tracing::info!(
-                    cost,
-                    "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"
-                )
-            })
+            .inspect(|cost| tracing::info!(cost, "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"))
             .unwrap_or(BCRYPT_COST)
     });
     *CHOSEN
@@ -90,21 +85,13 @@ impl Passwords {
     /// The hash of a new password, which must not be longer than [`MAX_PASSWORD_BYTES`].
     pub(crate) async fn hash(&self, password: String) -> Result<String, KeysError> {
         let permits = self.acquire_permits().await?;
-        let hash = blocking(permits, move || {
-            bcrypt::hash(truncate(password.as_bytes()), cost())
-        })
-        .await?;
+        let hash = blocking(permits, move || bcrypt::hash(truncate(password.as_bytes()), cost())).await?;
         // Hashing fails only if no random salt can be generated.
         hash.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))
     }
 
     /// Verifies a password against a hash. With no hash it returns false, after the same amount of time.
-    pub(crate) async fn check(
-        &self,
-        name: &[u8],
-        password: &[u8],
-        hash: Option<&str>,
-    ) -> Result<bool, KeysError> {
+    pub(crate) async fn check(&self, name: &[u8], password: &[u8], hash: Option<&str>) -> Result<bool, KeysError> {
         let fingerprint = hash.and_then(|hash| self.fingerprint(name, password, hash));
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
@@ -117,10 +104,7 @@ impl Passwords {
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
-        let is_valid = blocking(permits, move || {
-            bcrypt::verify(candidate, &compared).unwrap_or(false)
-        })
-        .await?;
+        let is_valid = blocking(permits, move || bcrypt::verify(candidate, &compared).unwrap_or(false)).await?;
         let is_valid = is_valid && short && hash.is_some();
         if let Some(fingerprint) = fingerprint.filter(|_| is_valid) {
             self.verified().add(fingerprint);

@@ -6,10 +6,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 fn parse_header(value: &[u8]) -> BasicAuth {
     let mut headers = HeaderMap::new();
-    headers.insert(
-        header::AUTHORIZATION,
-        HeaderValue::from_bytes(value).expect("a header"),
-    );
+    headers.insert(header::AUTHORIZATION, HeaderValue::from_bytes(value).expect("a header"));
     read(&headers)
 }
 
@@ -40,12 +37,7 @@ fn basic_auth_parsing_matches_go() {
         (b"Bearer cm9vdDpwdw==", BasicAuth::Malformed),
         (b"x", BasicAuth::Malformed),
     ] {
-        assert_eq!(
-            parse_header(value),
-            expected,
-            "{}",
-            String::from_utf8_lossy(value)
-        );
+        assert_eq!(parse_header(value), expected, "{}", String::from_utf8_lossy(value));
     }
 }
 

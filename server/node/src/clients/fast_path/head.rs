@@ -156,8 +156,7 @@ fn parse_header<'a>(
 /// Request-target bytes that all HTTP parsers treat the same way.
 const SAFE_TARGET_BYTES: [bool; 256] = {
     let mut table = [false; 256];
-    let mut letters: &[u8] =
-        b"/-_.~%?=&+,:;@!$'()*0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+    let mut letters: &[u8] = b"/-_.~%?=&+,:;@!$'()*0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     while let [letter, rest @ ..] = letters {
         table[*letter as usize] = true;
         letters = rest;

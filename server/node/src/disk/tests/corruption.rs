@@ -1,9 +1,7 @@
 //! WAL recovery after corruption or torn writes: it must never panic or return an entry that was not written.
 
 use super::*;
-use berth_replica::wal::{
-    self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError,
-};
+use berth_replica::wal::{self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError};
 
 /// Writes five synced batches to one segment and returns their end offsets.
 fn five_batches(scratch: &Scratch) -> Vec<usize> {
@@ -100,11 +98,7 @@ fn bit_flips_in_last_segment_never_fabricate_entries() {
             Ok(found) => {
                 assert!(written.starts_with(&found), "bit {bit}");
                 if bit / 8 < ends[4] {
-                    assert_eq!(
-                        found.len(),
-                        4,
-                        "only the last batch may be treated as torn: bit {bit}"
-                    );
+                    assert_eq!(found.len(), 4, "only the last batch may be treated as torn: bit {bit}");
                     truncated += 1;
                 } else {
                     assert_eq!(found.len(), 5, "bit {bit}");
@@ -195,10 +189,7 @@ fn open_fails_on_missing_files() {
         let moved = scratch.0.join("aside");
         fs::rename(&path, &moved).unwrap();
         let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
-        assert!(
-            matches!(result, Err(DiskError::Corrupt { .. })),
-            "{name}: {result:?}"
-        );
+        assert!(matches!(result, Err(DiskError::Corrupt { .. })), "{name}: {result:?}");
         fs::rename(&moved, &path).unwrap();
     }
     assert_eq!(scratch.recovered().entries.len(), 300);
@@ -240,14 +231,7 @@ fn newer_versions_and_record_kinds_are_rejected() {
     fs::write(scratch.segment(1), newer).unwrap();
     let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
     assert!(
-        matches!(
-            result,
-            Err(DiskError::Version {
-                found: 2,
-                known: 1,
-                ..
-            })
-        ),
+        matches!(result, Err(DiskError::Version { found: 2, known: 1, .. })),
         "{result:?}"
     );
 
@@ -275,10 +259,7 @@ fn newer_versions_and_record_kinds_are_rejected() {
     let member = scratch.data().join("member");
     let text = fs::read_to_string(&member).unwrap();
     fs::write(&member, text.replace("berth-data 1", "berth-data 4")).unwrap();
-    assert!(matches!(
-        scratch.try_open(),
-        Err(DiskError::Version { found: 4, .. })
-    ));
+    assert!(matches!(scratch.try_open(), Err(DiskError::Version { found: 4, .. })));
     fs::write(&member, text.replace("cluster ", "cluster 1")).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { path, .. }) if path == member));
 }
@@ -317,11 +298,7 @@ fn well_formed_records_with_random_contents_do_not_panic() {
             let length = random.u8(..64);
             let any = Record {
                 kind: kinds[random.usize(..4)],
-                index: if random.u8(..8) == 0 {
-                    u64::MAX
-                } else {
-                    random.u64(..4)
-                },
+                index: if random.u8(..8) == 0 { u64::MAX } else { random.u64(..4) },
                 term: random.u64(..4),
                 data: (0..length).map(|_| random.u8(..)).collect(),
             };

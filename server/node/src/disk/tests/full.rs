@@ -67,8 +67,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
         persist(&mut disk, entries(last..=last, 1));
     }
     // Writes that were already in flight still fit.
-    disk.persist(&batch(Vec::new(), Some(hard_state(1, 3, last))))
-        .unwrap();
+    disk.persist(&batch(Vec::new(), Some(hard_state(1, 3, last)))).unwrap();
     drop(disk);
 
     let OpenedDisk {
@@ -77,9 +76,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     assert_eq!(recovered.entries, entries(1..=last, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 3, last));
     let free_space = disk.free_space();
-    wait_until("disk reported full after a restart", || {
-        !free_space.is_available()
-    });
+    wait_until("disk reported full after a restart", || !free_space.is_available());
     small.free();
     wait_until("free space reported again", || free_space.is_available());
     assert!(disk.has_reserve());

@@ -4,9 +4,7 @@
 use super::*;
 use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
 use berth_replica::encode_entry;
-use berth_replica::wal::{
-    self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError,
-};
+use berth_replica::wal::{self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError};
 
 /// Number of corrupted data directories to open; each costs several filesystem calls.
 const DIRECTORY_ROUNDS: u64 = 400;
@@ -30,10 +28,7 @@ fn entry_record(entry: &Entry) -> Record {
 /// Sample batches for a segment: overwritten entries, a snapshot marker, hard states, and optionally a seal record.
 fn batches(sealed: bool) -> Vec<Vec<Record>> {
     let of = |entries: Vec<Entry>| entries.iter().map(entry_record).collect::<Vec<_>>();
-    let mut batches = vec![
-        vec![Record::hard_state(&hard_state(1, 2, 0))],
-        of(entries(1..=3, 1)),
-    ];
+    let mut batches = vec![vec![Record::hard_state(&hard_state(1, 2, 0))], of(entries(1..=3, 1))];
     batches.push(vec![
         entry_record(&entry(4, 1, b"")),
         Record::hard_state(&hard_state(2, 0, 3)),
@@ -129,12 +124,7 @@ fn mutated_segments_never_fabricate_records() {
             .filter(|(bytes, _)| bytes[..SEGMENT_HEADER_BYTES] == input[..SEGMENT_HEADER_BYTES]);
         let (_, records) = same.next().expect("accepted a header that was never written");
         assert!(records.starts_with(&found), "{found:?}");
-        assert!(
-            replay
-                .entries
-                .windows(2)
-                .all(|pair| pair[0].index + 1 == pair[1].index)
-        );
+        assert!(replay.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index));
         if found.len() == records.len() {
             intact += 1;
         } else {
@@ -189,12 +179,7 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
         let _report_on_panic = Naming { round, input: &input };
         if let Ok((_, mut replay)) = scan(&input) {
             accepted += 1;
-            assert!(
-                replay
-                    .entries
-                    .windows(2)
-                    .all(|pair| pair[0].index + 1 == pair[1].index)
-            );
+            assert!(replay.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index));
             let snapshot = mark(rng.next() % 12, rng.next() % 4);
             // The snapshot may or may not match the log; this only checks for panics.
             drop(replay.suffix_after(Some(&snapshot).filter(|_| rng.once_in(2))));

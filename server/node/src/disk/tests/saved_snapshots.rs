@@ -19,20 +19,14 @@ fn received_snapshot(mark: SnapshotMeta, store: Store, entries: Vec<Entry>, stat
 fn two_snapshots(scratch: &Scratch) {
     scratch.fill(|disk| {
         for index in 1..=300 {
-            disk.persist(&batch(
-                entries(index..=index, 1),
-                Some(hard_state(1, 1, index - 1)),
-            ))
-            .unwrap();
+            disk.persist(&batch(entries(index..=index, 1), Some(hard_state(1, 1, index - 1))))
+                .unwrap();
             if index == 100 || index == 200 {
                 save(disk, &mark(index, 1), &store(index));
                 disk.compact(index).unwrap();
             }
             let first = scratch.segments()[0];
-            assert!(
-                first == 1 || index >= 200,
-                "with one snapshot the whole log is kept"
-            );
+            assert!(first == 1 || index >= 200, "with one snapshot the whole log is kept");
         }
         disk.compact(200).unwrap();
         disk.compact(299).unwrap();
@@ -79,10 +73,7 @@ fn large_and_empty_snapshots_are_recovered() {
         persist(disk, entries(1..=9, 1));
         save(disk, &mark(1, 1), &Store::new());
     });
-    assert_eq!(
-        scratch.recovered().snapshot.unwrap().1.digest(),
-        Store::new().digest()
-    );
+    assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), Store::new().digest());
     scratch.fill(|disk| save(disk, &mark(9, 1), &large));
     assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), large.digest());
 }
@@ -244,9 +235,7 @@ fn leftover_temporary_files_are_removed() {
     let temp_dir = scratch.snapshot(9, 1).with_extension("tmp");
     fs::create_dir_all(temp_dir.join("image")).unwrap();
     fs::write(temp_dir.join("image/db"), b"half").unwrap();
-    let generating = scratch
-        .snapshot(5, 1)
-        .join("image/snap.00FFFFFFFFFFFFFF.generating");
+    let generating = scratch.snapshot(5, 1).join("image/snap.00FFFFFFFFFFFFFF.generating");
     fs::write(&generating, b"").unwrap();
     fs::write(scratch.data().join("log/prepare.tmp"), b"half").unwrap();
     check_snapshot(&scratch.recovered(), 5);
@@ -324,10 +313,7 @@ fn snapshot_without_wal_marker_is_used() {
         check_snapshot(&opened.recovered, 5);
         assert!(opened.recovered.entries.is_empty());
         assert_eq!(
-            (
-                opened.recovered.hard_state.term,
-                opened.recovered.hard_state.commit
-            ),
+            (opened.recovered.hard_state.term, opened.recovered.hard_state.commit),
             (1, 5)
         );
         persist(&mut opened.disk, entries(6..=7, 2));
@@ -399,12 +385,7 @@ fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
 #[test]
 fn loading_a_snapshot_changes_none_of_its_files() {
     with_many_snapshots(|scratch, database_dir, state| {
-        let contents = || {
-            (
-                names(database_dir),
-                std::fs::read(database_dir.join("db")).unwrap(),
-            )
-        };
+        let contents = || (names(database_dir), std::fs::read(database_dir.join("db")).unwrap());
         let before = contents();
         assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), state.digest());
         assert!(contents() == before);
@@ -424,10 +405,7 @@ fn snapshot_rewritten_by_older_release_is_last_resort() {
         let config = sled::Config::new().path(database_dir).flush_every_ms(None);
         assert!(config.open().unwrap().iter().count() > 0);
         // sled's threads may write until they release its lock.
-        std::fs::File::open(database_dir.join("db"))
-            .unwrap()
-            .lock()
-            .unwrap();
+        std::fs::File::open(database_dir.join("db")).unwrap().lock().unwrap();
         let is_rewritten = names(database_dir) != before;
         rewritten.set(rewritten.get() + usize::from(is_rewritten));
         let opened = scratch.open();
@@ -444,9 +422,7 @@ fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     corrupt_database(&scratch, 200);
     // Simulate the state after a restart: sled's new page table was not in the manifest and has been removed.
     let database_dir = scratch.snapshot(100, 1).join("image");
-    let table = names(&database_dir)
-        .into_iter()
-        .find(|name| name.starts_with("snap."));
+    let table = names(&database_dir).into_iter().find(|name| name.starts_with("snap."));
     std::fs::remove_file(database_dir.join(table.unwrap())).unwrap();
     let recovered = scratch.recovered();
     check_snapshot(&recovered, 100);

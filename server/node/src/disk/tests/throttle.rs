@@ -39,9 +39,7 @@ fn wal_recovers_when_writes_outpace_zero_fill() {
         ..small_options()
     };
     let open = || Disk::open_with(&scratch.data(), &NewMember::default(), options.clone()).unwrap();
-    let written: Vec<Entry> = (1..=12)
-        .map(|at| entry(at.into(), 1, &vec![at; 1 << 20]))
-        .collect();
+    let written: Vec<Entry> = (1..=12).map(|at| entry(at.into(), 1, &vec![at; 1 << 20])).collect();
     for part in written.chunks(7) {
         let mut disk = open().disk;
         part.iter().for_each(|one| persist(&mut disk, vec![one.clone()]));

@@ -187,10 +187,7 @@ async fn user(app: &App, name: String, request: Request) -> Result<Reply, RouteE
             let Some(user) = auth.effective_user(&name) else {
                 return Err(missing(&format!("auth: User {name} does not exist.")));
             };
-            Ok(Reply::with_document(Document::user(
-                &name,
-                &roles_of(auth, &user)?,
-            )))
+            Ok(Reply::with_document(Document::user(&name, &roles_of(auth, &user)?)))
         }
         Method::PUT => put_user(app, name, request).await,
         _ => apply_change(app, AuthChange::DeleteUser { name }).await,
@@ -299,11 +296,7 @@ async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError
     let reply = proposed.map_err(|refusal| failed(refusal.into()))?;
     let applied = reply.outcome.map_err(|error| failed(error.into()))?;
     let created = |created: bool| {
-        if created {
-            StatusCode::CREATED
-        } else {
-            StatusCode::OK
-        }
+        if created { StatusCode::CREATED } else { StatusCode::OK }
     };
     Ok(match applied.auth {
         Some(AuthOutcome::User { user, created: new }) => Reply {
@@ -356,9 +349,7 @@ fn finish(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation)
 fn error_response(app: &App, error: RouteError, with_cluster_id: bool) -> Response {
     let mut response = axum::response::IntoResponse::into_response(error);
     if with_cluster_id {
-        response
-            .headers_mut()
-            .insert(X_ETCD_CLUSTER_ID, app.cluster_id.clone());
+        response.headers_mut().insert(X_ETCD_CLUSTER_ID, app.cluster_id.clone());
     }
     response
 }

@@ -120,10 +120,7 @@ impl Document {
     }
 
     /// All users with full role details.
-    pub(super) fn users(
-        users: impl Iterator<Item = (String, Vec<Role>)>,
-        max_bytes: usize,
-    ) -> Option<Document> {
+    pub(super) fn users(users: impl Iterator<Item = (String, Vec<Role>)>, max_bytes: usize) -> Option<Document> {
         let (mut out, mut separator) = (b"{\"users\":".to_vec(), b'[');
         for (name, roles) in users {
             out.push(std::mem::replace(&mut separator, b','));

@@ -78,16 +78,8 @@ const ACTIONS: &[(&str, &str, &str)] = &[
         "Write { kind: Set(",
         "ttl: Some(0), refresh: true",
     ),
-    (
-        "PUT /a noValueOnSuccess=true",
-        "Write { kind: Set(",
-        "brief: true",
-    ),
-    (
-        "PUT /a?ttl=9223372036",
-        "Write { kind: Set(",
-        "ttl: Some(9223372036)",
-    ),
+    ("PUT /a noValueOnSuccess=true", "Write { kind: Set(", "brief: true"),
+    ("PUT /a?ttl=9223372036", "Write { kind: Set(", "ttl: Some(9223372036)"),
     (
         "POST /a?prevExist=true&prevValue=z value=1",
         "Write { kind: CreateInOrder(",
@@ -119,10 +111,7 @@ const ACTIONS: &[(&str, &str, &str)] = &[
 fn valid_requests_parse_to_operations() {
     for (line, start, parts) in ACTIONS {
         let parsed = parse_line(line);
-        assert!(
-            parsed.starts_with(start) && parsed.contains(parts),
-            "{line}: {parsed}"
-        );
+        assert!(parsed.starts_with(start) && parsed.contains(parts), "{line}: {parsed}");
     }
 }
 
@@ -131,10 +120,7 @@ const INVALID_REQUESTS: &[(&str, &str)] = &[
         "PUT /a?prevIndex=bad&ttl=bad value=%zz",
         "210 invalid URL escape \"%zz\"",
     ),
-    (
-        "GET /a?prevIndex=bad&ttl=bad",
-        "203 invalid value for \"prevIndex\"",
-    ),
+    ("GET /a?prevIndex=bad&ttl=bad", "203 invalid value for \"prevIndex\""),
     ("GET /a?prevIndex=", "203 invalid value for \"prevIndex\""),
     ("GET /a?prevIndex=%2B1", "203 invalid value for \"prevIndex\""),
     (
@@ -151,15 +137,9 @@ const INVALID_REQUESTS: &[(&str, &str)] = &[
     ("GET /a?wait=yes", "209 invalid value for \"wait\""),
     ("DELETE /a?dir=no", "209 invalid value for \"dir\""),
     ("HEAD /a?quorum=no", "209 invalid value for \"quorum\""),
-    (
-        "GET /a?wait=true&progress=soon",
-        "209 invalid value for \"progress\"",
-    ),
+    ("GET /a?wait=true&progress=soon", "209 invalid value for \"progress\""),
     ("GET /a?stream=zzz", "209 invalid value for \"stream\""),
-    (
-        "HEAD /a?wait=true",
-        "209 \"wait\" can only be used with GET requests",
-    ),
+    ("HEAD /a?wait=true", "209 \"wait\" can only be used with GET requests"),
     (
         "PUT /a?wait=true&prevValue= value=1",
         "209 \"wait\" can only be used with GET requests",
@@ -177,10 +157,7 @@ const INVALID_REQUESTS: &[(&str, &str)] = &[
     ("PUT /a ttl=9223372037", "202 invalid value for \"ttl\""),
     ("PUT /a prevExist=yes", "209 invalid value for prevExist"),
     ("PUT /a refresh=maybe", "209 invalid value for refresh"),
-    (
-        "PUT /a refresh=true&value=x",
-        "211 A value was provided on a refresh",
-    ),
+    ("PUT /a refresh=true&value=x", "211 A value was provided on a refresh"),
     ("PUT /a refresh=true&ttl=", "212 No TTL value set"),
 ];
 

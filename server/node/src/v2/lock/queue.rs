@@ -107,10 +107,7 @@ impl Drop for EntryGuard {
 async fn remove(handle: &Handle, key: Key) {
     let removed = handle.propose(delete(key)).await;
     if !matches!(&removed, Ok(reply) if reply.outcome.is_ok()) {
-        tracing::debug!(
-            ?removed,
-            "cannot remove a lock queue entry; it will expire by TTL"
-        );
+        tracing::debug!(?removed, "cannot remove a lock queue entry; it will expire by TTL");
     }
 }
 
@@ -150,9 +147,7 @@ impl<'a> Queue<'a> {
         let (found, cause) = match selector {
             EntrySelector::Index(text) => {
                 let text = String::from_utf8_lossy(&text).into_owned();
-                let found = entries
-                    .into_iter()
-                    .find(|entry| Ok(entry.index) == text.parse::<u64>());
+                let found = entries.into_iter().find(|entry| Ok(entry.index) == text.parse::<u64>());
                 (found, format!("{}/{text}", self.directory))
             }
             EntrySelector::Value(value) => {
@@ -248,10 +243,7 @@ impl<'a> Queue<'a> {
             let reply = handle.propose(Kind::CreateInOrder(put)).await?;
             let applied = reply.outcome?;
             let key = applied.event().map(|event| event.node.key.clone());
-            Ok::<_, KeysError>(key.map(|key| EntryGuard {
-                handle,
-                key: Some(key),
-            }))
+            Ok::<_, KeysError>(key.map(|key| EntryGuard { handle, key: Some(key) }))
         });
         // A successful in-order create always has an event.
         let guard = created
@@ -266,12 +258,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Waits until the entry is first in the queue, renewing it meanwhile.
-    async fn wait(
-        &self,
-        entry: &QueueEntry,
-        ttl: u64,
-        deadline: Option<Instant>,
-    ) -> Result<WaitOutcome, KeysError> {
+    async fn wait(&self, entry: &QueueEntry, ttl: u64, deadline: Option<Instant>) -> Result<WaitOutcome, KeysError> {
         let mut renewal = Instant::now() + renewal_interval(ttl);
         loop {
             let published = self.handle.published();
@@ -372,9 +359,7 @@ fn renewal_interval(ttl: u64) -> Duration {
 
 fn is_missing(failure: &KeysError) -> bool {
     match failure {
-        KeysError::Store(error) | KeysError::Reply(ReplyError::Store(error)) => {
-            error.code == code::KEY_NOT_FOUND
-        }
+        KeysError::Store(error) | KeysError::Reply(ReplyError::Store(error)) => error.code == code::KEY_NOT_FOUND,
         KeysError::Reply(_)
         | KeysError::Rejected(_)
         | KeysError::Form(_)

@@ -87,11 +87,7 @@ fn is_space(byte: u8) -> bool {
 impl Scanner {
     fn feed(&mut self, byte: u8) -> Result<(), String> {
         match self.step {
-            ScanState::Value
-            | ScanState::ValueOrEnd
-            | ScanState::Name
-            | ScanState::NameOrEnd
-            | ScanState::EndTop
+            ScanState::Value | ScanState::ValueOrEnd | ScanState::Name | ScanState::NameOrEnd | ScanState::EndTop
                 if is_space(byte) =>
             {
                 Ok(())
@@ -118,9 +114,7 @@ impl Scanner {
             | ScanState::ExponentSign
             | ScanState::ExponentDigits => self.number(byte),
             ScanState::Literal(literal, at) => match literal.as_bytes().get(at) {
-                Some(expected) if *expected == byte && at + 1 == literal.len() => {
-                    self.transition(ScanState::EndValue)
-                }
+                Some(expected) if *expected == byte && at + 1 == literal.len() => self.transition(ScanState::EndValue),
                 Some(expected) if *expected == byte => self.transition(ScanState::Literal(literal, at + 1)),
                 expected => {
                     let expected = char::from(expected.copied().unwrap_or(b' '));
@@ -231,9 +225,7 @@ impl Scanner {
             (ScanState::Point, _) if digit => self.transition(ScanState::Fraction),
             (ScanState::Point, _) => invalid_character(byte, "after decimal point in numeric literal"),
             (ScanState::Exponent, b'+' | b'-') => self.transition(ScanState::ExponentSign),
-            (ScanState::Exponent | ScanState::ExponentSign, _) if digit => {
-                self.transition(ScanState::ExponentDigits)
-            }
+            (ScanState::Exponent | ScanState::ExponentSign, _) if digit => self.transition(ScanState::ExponentDigits),
             (ScanState::Exponent | ScanState::ExponentSign, _) => {
                 invalid_character(byte, "in exponent of numeric literal")
             }
@@ -267,24 +259,15 @@ mod tests {
                 "{x}",
                 "invalid character 'x' looking for beginning of object key string",
             ),
-            (
-                "{\"a\":1 \"b\"}",
-                "invalid character '\"' after object key:value pair",
-            ),
+            ("{\"a\":1 \"b\"}", "invalid character '\"' after object key:value pair"),
             ("[1 2]", "invalid character '2' after array element"),
             ("[,]", "invalid character ',' looking for beginning of value"),
             ("{\"a\":01}", "invalid character '1' after object key:value pair"),
             ("{\"a\":\"\\q\"}", "invalid character 'q' in string escape code"),
-            (
-                "{\"a\":tx}",
-                "invalid character 'x' in literal true (expecting 'r')",
-            ),
+            ("{\"a\":tx}", "invalid character 'x' in literal true (expecting 'r')"),
             ("{\"a\":\"\n\"}", "invalid character '\\n' in string literal"),
             ("-", "invalid character ' ' in numeric literal"),
-            (
-                "[1.]",
-                "invalid character ']' after decimal point in numeric literal",
-            ),
+            ("[1.]", "invalid character ']' after decimal point in numeric literal"),
             (
                 "\"\\u12g4\"",
                 "invalid character 'g' in \\u hexadecimal character escape",

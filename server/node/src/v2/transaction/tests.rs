@@ -53,10 +53,7 @@ fn inputs_parse_or_fail_with_an_error_code() {
         let transaction = match parse(&input) {
             Ok(transaction) => transaction,
             Err(error) => {
-                assert!(
-                    codes.contains(&error.code) && !error.cause.is_empty(),
-                    "{error:?}"
-                );
+                assert!(codes.contains(&error.code) && !error.cause.is_empty(), "{error:?}");
                 continue;
             }
         };

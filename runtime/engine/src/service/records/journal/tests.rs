@@ -74,9 +74,7 @@ fn synced_records_survive_power_loss() {
             let id = random.u32(..8);
             let document = random.u8(..4) > 0;
             let text = format!("{number} {}", "y".repeat(random.usize(..20_000)));
-            journal
-                .write(key(id), document.then(|| text.into_bytes()))
-                .unwrap();
+            journal.write(key(id), document.then(|| text.into_bytes())).unwrap();
             (id, document.then_some(number))
         };
         for number in 0..CHANGES {
@@ -96,11 +94,7 @@ fn synced_records_survive_power_loss() {
         let written = disk();
         drop(journal);
         for ((name, synced), written) in NAMES.iter().zip(&synced).zip(&written) {
-            fs::write(
-                directory.join(name),
-                simulate_power_loss(synced, written, &mut random),
-            )
-            .unwrap();
+            fs::write(directory.join(name), simulate_power_loss(synced, written, &mut random)).unwrap();
         }
         journal = Journal::open(&directory).unwrap();
         for id in 0..8 {

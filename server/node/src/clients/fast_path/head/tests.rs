@@ -20,10 +20,7 @@ fn parses_simple_request() {
         panic!("{:?}", parse(&bytes));
     };
     assert_eq!(head.method, http::Method::PUT);
-    assert_eq!(
-        (head.path, head.query),
-        ("/v2/keys/a/b%20c", &b"prevExist=true"[..])
-    );
+    assert_eq!((head.path, head.query), ("/v2/keys/a/b%20c", &b"prevExist=true"[..]));
     assert_eq!(head.content_type, Some(&b"text/plain"[..]));
     assert_eq!((head.body_length, head.length), (7, PUT.len()));
 }
