@@ -160,13 +160,7 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
             "removal of the leader through another"
         }
         2 => {
-            let departure = fixture.recording().mark_departure(fixture.cluster.client(victim));
-            fixture.cluster.kill(victim);
-            fixture.remove(&fixture.others(victim), victim);
-            fixture.cluster.mark_removed(victim);
-            fixture
-                .recording()
-                .remove_member(fixture.cluster.client(victim), departure);
+            remove_dead_member(fixture, victim);
             fixture.join(&fixture.others(victim), |_| ());
             "replacement of a dead member"
         }
@@ -211,6 +205,15 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
             "replacement while another member is paused"
         }
     }
+}
+
+fn remove_dead_member(fixture: &mut ChurnFixture<'_>, victim: usize) {
+    let address = fixture.cluster.client(victim);
+    let departure = fixture.recording().mark_departure(address);
+    fixture.cluster.kill(victim);
+    fixture.remove(&fixture.others(victim), victim);
+    fixture.cluster.mark_removed(victim);
+    fixture.recording().remove_member(address, departure);
 }
 
 #[test]

@@ -358,7 +358,9 @@ fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
             "auth/user/add",
             &json!({"name": name, "options": {"no_password": true}}),
         );
-        member.v3_client().ok("auth/user/grant", &json!({"user": name, "role": "big"}));
+        member
+            .v3_client()
+            .ok("auth/user/grant", &json!({"user": name, "role": "big"}));
     }
     assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));
     assert_eq!(send("GET", "users/user0", json!({})).status, 200);

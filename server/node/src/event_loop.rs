@@ -189,11 +189,8 @@ impl EventLoop {
             clock,
             timeouts,
         );
-        let cluster = Arc::new(
-            cluster
-                .with_tls(setup.tls)
-                .with_dynamic_addresses(setup.odd_voters.is_some()),
-        );
+        let cluster = cluster.with_tls(setup.tls);
+        let cluster = Arc::new(cluster.with_dynamic_addresses(setup.odd_voters.is_some()));
         let mut peers = Peers::new(Arc::clone(&cluster), setup.runtime.clone());
         peers.sync_membership(replica.membership());
         let effects = Effects::new(disk, Arc::clone(&shared), sender.clone(), peers, setup.runtime);

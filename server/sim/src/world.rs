@@ -322,13 +322,8 @@ impl World {
                 let numbers = [self.members[at].id, message.from];
                 self.trace.record(self.now, "snapshot", &numbers);
                 self.count("snapshots received");
-                self.step(
-                    at,
-                    Input::Snapshot {
-                        message: *message,
-                        store,
-                    },
-                )
+                let message = *message;
+                self.step(at, Input::Snapshot { message, store })
             }
             SimEvent::SnapshotSent {
                 generation,

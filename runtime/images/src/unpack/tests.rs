@@ -566,6 +566,10 @@ fn ambiguous_headers_are_rejected() {
     let mut hidden = RawTarBuilder::default().file("f", "");
     hidden.0.extend_from_slice(&[0; 512]);
     check(hidden.file("g", ""), Err("entries after an empty block"));
+}
+
+#[test]
+fn damaged_archives_are_rejected() {
     let sandbox = LayerSandbox::new();
     let mut damaged = RawTarBuilder::default().file("f", "").finish();
     damaged[0] ^= 1;

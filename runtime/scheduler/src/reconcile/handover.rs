@@ -128,13 +128,8 @@ impl Agent<'_> {
         if !container.is_old_stopped() {
             let host = &old.placement.host;
             let is_gone = state.is_lost(host) && !state.registrations.contains_key(host);
-            return is_gone.then(|| {
-                ReconcileStep::Write(
-                    self.write_handover_progress(id, container, true)
-                        .if_lost_and_unregistered(host)
-                        .build(),
-                )
-            });
+            let mut writes = is_gone.then(|| self.write_handover_progress(id, container, true))?;
+            return Some(ReconcileStep::Write(writes.if_lost_and_unregistered(host).build()));
         }
         if !group.iter().all(|(_, other)| other.is_old_stopped()) {
             return None;
