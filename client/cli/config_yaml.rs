@@ -148,7 +148,10 @@ impl<'a> Tokens<'a> {
 impl Reader<'_> {
     /// Parses the single document, which must be empty or a mapping.
     fn document(&mut self) -> Result<(), String> {
-        if self.tokens.enter_document("settings are lines of NAME: VALUE")? {
+        if self
+            .tokens
+            .enter_document("expected a mapping of settings (NAME: VALUE)")?
+        {
             self.mapping(None)?;
             self.tokens.expect_end()?;
         }
@@ -179,7 +182,7 @@ impl Reader<'_> {
                 Token::List => self.tokens.list(&key)?,
                 Token::Mapping if group.is_none() => {
                     let Some(group) = GROUPS.into_iter().find(|(name, _)| *name == key) else {
-                        return self.tokens.error(&format!("{key}: there is no such group of settings"));
+                        return self.tokens.error(&format!("{key}: unknown settings group"));
                     };
                     self.mapping(Some(group))?;
                     continue;
@@ -296,9 +299,9 @@ mod tests {
         for (text, expected) in [
             ("name: a\nname: b", "f line 2: name: it is given twice"),
             ("a: &x 1\nb: *x", "f line 1: anchors and aliases are not supported"),
-            ("- a", "f line 1: settings are lines of NAME: VALUE"),
-            ("just text", "f line 1: settings are lines of NAME: VALUE"),
-            ("x:\n  y: 1", "f line 2: x: there is no such group of settings"),
+            ("- a", "f line 1: expected a mapping of settings (NAME: VALUE)"),
+            ("just text", "f line 1: expected a mapping of settings (NAME: VALUE)"),
+            ("x:\n  y: 1", "f line 2: x: unknown settings group"),
             ("name: [[a]]", "f line 1: name: expected a list of strings"),
             ("name: a\n---\nname: b", "f line 2: unexpected second document"),
             ("[a]: b", "f line 1: expected a name"),

@@ -54,7 +54,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     match cleaned {
         Ok(()) => show::success(
             "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file; \
-                 the host goes on forwarding (net.ipv4.ip_forward)",
+                 IP forwarding stays enabled (net.ipv4.ip_forward)",
         )?,
         Err(error) => return Err(failed(error)),
     }

@@ -168,7 +168,7 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
             note(&problem);
         }
         note(
-            "this host takes no writes, and the list may be out of date. It reaches no majority of the store's members, unless its \
+            "this host cannot accept writes, and the list may be out of date. It cannot reach a majority of the store's members, unless its \
              log names another cause",
         );
     }

@@ -264,7 +264,7 @@ async fn remove(
     }
     if keys > 0 {
         return Err(Failure::usage(
-            "keys (with a slash in front) and containers cannot be removed by one command".to_owned(),
+            "keys (with a leading slash) and containers cannot be removed by one command".to_owned(),
         ));
     }
     if let Some(name) = args.names.iter().find(|name| name.contains('/')) {

@@ -185,7 +185,7 @@ fn proxies_several_services_including_udp() {
 #[test]
 fn invalid_arguments_are_rejected() {
     let cases: [(&[&str], &str); 5] = [
-        (&["a/b", "--listen", ":0"], "cannot be the name of a service"),
+        (&["a/b", "--listen", ":0"], "is not a valid service name"),
         (&["web:80/sctp=:0"], "the port must have the form 80 or 53/udp"),
         (&["web"], "use --listen HOST:PORT"),
         (&["web", "dns", "--listen", ":0"], "--listen: it is for one service"),

@@ -153,11 +153,11 @@ fn invoked_as_etcd_reads_etcd_config_file_and_ignores_flags() {
     for (text, expected) in [
         (
             "name: a\nlisten-client-url: http://127.0.0.1:1\n",
-            "etcd.yml line 2: listen-client-url: there is no such setting",
+            "etcd.yml line 2: listen-client-url: unknown setting",
         ),
         (
             "client-transport-security:\n  certfile: x\n",
-            "etcd.yml line 2: client-transport-security: certfile: there is no such setting",
+            "etcd.yml line 2: client-transport-security: certfile: unknown setting",
         ),
         (
             "debug: maybe\n",

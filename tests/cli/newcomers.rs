@@ -133,7 +133,7 @@ fn error_names_the_missing_interpreter_or_program() {
         (&["run", "--rm", "-v", &file_mount, "app", "/one"], &crlf_hints),
         (
             &["run", "--rm", "-v", &dir_mount, "app", "/scripts/bash"],
-            &["\"/bin/nobash\", which is not there"],
+            &["\"/bin/nobash\", which does not exist"],
         ),
         (
             &["run", "--rm", "app", "/nothing"],

@@ -127,7 +127,7 @@ fn registers_services_from_a_file_and_reloads_it() {
     wait_for_addresses(&store, "web", "10.0.0.5:80");
     save("db:\n  port: 1\n");
     until("the error to be logged", TIMEOUT, || {
-        let logged = "stay as they are: ";
+        let logged = "keeping the current services: ";
         let logged =
             process.output().contains(logged) && process.output().contains("line 2: db: there is no setting port");
         logged.then_some(())

@@ -68,7 +68,7 @@ fn files_are_replaced_atomically() {
     wait_for_log("port bad");
     assert_eq!(fs::read_to_string(&target).unwrap(), "port 1\n10.0.0.2 80\n");
     store.kill();
-    wait_for_log("the files stay as they are until the store is back");
+    wait_for_log("keeping the current files until the store is back");
     store.restart();
     // Unchanged output triggers no reload.
     set(&store, "/app/port", "1");
@@ -113,7 +113,7 @@ fn templates_accept_bom_crlf_and_utf16() {
         assert_eq!(render(bytes).stdout, "name=größe\n1\nname,x\n", "{bytes:?}");
     }
     render(b"\n").assert_fails("a.tmpl: it is empty");
-    render(b"\n{{getvv \"/x\"}}").assert_fails("a.tmpl line 2: there is no function \"getvv\"");
+    render(b"\n{{getvv \"/x\"}}").assert_fails("a.tmpl line 2: unknown function \"getvv\"");
     render(b"\n\n{{if}}").assert_fails("a.tmpl line 3: ");
     render(b"global\n{{end}}\nlisten web\n").assert_fails("a.tmpl line 2: {{end}} is unexpected");
     render(b"global\n{{if true}}\nlisten web\n").assert_fails("a.tmpl line 2: {{if}} has no {{end}}");
@@ -156,14 +156,14 @@ fn consul_template_syntax_is_compatible() {
     ] {
         assert_eq!(list(service).ok(), expected, "{service}");
     }
-    list("\"web|any\"").assert_fails("a.tmpl line 1: service: \"web|any\": only instances that work");
+    list("\"web|any\"").assert_fails("a.tmpl line 1: service: \"web|any\": only healthy instances");
     list("\"web@dc1\"").assert_fails("write \"web\" without \"@dc1\"");
     let chosen = "{{range service \"web\"}}{{if .Tags | contains \"beta\"}}{{.Address}}{{end}}{{end}}";
     assert_eq!(render(chosen).ok(), "10.0.0.2");
     render("{{range service \"web\"}}\n{{.NodeAddress}}{{end}}")
         .assert_fails("a.tmpl line 2: there is no .NodeAddress");
     render("{{range services}}\n{{.Adress}}{{end}}").assert_fails("a.tmpl line 2: there is no .Adress, only .name");
-    render("{{range tree \"/x\"}}{{end}}").assert_fails("no function \"tree\": write gets \"/dir/*\"");
+    render("{{range tree \"/x\"}}{{end}}").assert_fails("unknown function \"tree\": write gets \"/dir/*\"");
 }
 
 #[test]

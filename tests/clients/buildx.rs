@@ -143,7 +143,7 @@ fn a_failed_step_is_shown_with_its_line() {
     assert_ne!(refused.code, 0);
     assert_contains_all(
         &refused.stderr,
-        &["some/frontend", "only docker/dockerfile is understood"],
+        &["some/frontend", "only docker/dockerfile is supported"],
     );
     let secret = fixture.dir_with_files(
         "secret",

@@ -179,19 +179,19 @@ fn etcdctl_3_leases_locks_and_elections() {
         let late = etcdctl.run(&format!("put long 1 --lease {long}"));
         late.assert_fails("requested lease not found");
 
-        for (kind, line) in [("lock", "lock door"), ("elect", "elect door me")] {
+        for (kind, line) in [("lock", "lock job"), ("elect", "elect job me")] {
             let mut first = etcdctl.start(&format!("{kind}-1"), line);
-            wait_for(&first, "door/");
+            wait_for(&first, "job/");
             let mut second = etcdctl.start(&format!("{kind}-2"), line);
             until("two contenders", SHORT_TIMEOUT, || {
-                (etcdctl.json("get door/ --prefix")["count"] == 2).then_some(())
+                (etcdctl.json("get job/ --prefix")["count"] == 2).then_some(())
             });
             assert_eq!(second.output(), "");
             assert!(first.stop().success(), "{}", first.output());
-            wait_for(&second, "door/");
+            wait_for(&second, "job/");
             assert!(second.stop().success(), "{}", second.output());
         }
-        assert_eq!(etcdctl.ok("lock door echo inside"), "inside");
+        assert_eq!(etcdctl.ok("lock job echo inside"), "inside");
 
         until("lease expiry", SHORT_TIMEOUT, || {
             etcdctl.ok("get short").is_empty().then_some(())

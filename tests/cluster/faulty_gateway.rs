@@ -183,7 +183,7 @@ impl Gateway {
             return self.relay(&request, client);
         }
         let response = self.response(request)?;
-        let mut head = format!("HTTP/1.1 {} Told\r\n", response.status);
+        let mut head = format!("HTTP/1.1 {} Mock\r\n", response.status);
         for name in ["content-type", "x-etcd-index", "x-raft-index", "x-raft-term"] {
             if let Some(value) = response.header(name) {
                 head.push_str(&format!("{name}: {value}\r\n"));
@@ -272,13 +272,13 @@ impl Gateway {
             let error = json!({"errorCode": 401, "message": "", "cause": "", "index": index});
             let body = error.to_string();
             let length = body.len();
-            return write!(client, "HTTP/1.1 400 Told\r\ncontent-length: {length}\r\n\r\n{body}").ok();
+            return write!(client, "HTTP/1.1 400 Mock\r\ncontent-length: {length}\r\n\r\n{body}").ok();
         }
         let mut stream = Stream::try_open(self.member, &request.target, REQUEST_TIMEOUT).ok()?;
         let index = stream.head.header("x-etcd-index")?.to_owned();
         write!(
             client,
-            "HTTP/1.1 200 Told\r\nx-etcd-index: {index}\r\ntransfer-encoding: chunked\r\n\r\n"
+            "HTTP/1.1 200 Mock\r\nx-etcd-index: {index}\r\ntransfer-encoding: chunked\r\n\r\n"
         )
         .ok()?;
         let (mut rest, mut held) = (String::new(), None);

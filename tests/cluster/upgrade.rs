@@ -141,7 +141,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
         check(&history, &cluster);
         for at in 0..3 {
             assert!(
-                !cluster.log(at).contains("no version of the protocol"),
+                !cluster.log(at).contains("no common protocol version"),
                 "{}",
                 cluster.log(at)
             );
@@ -249,7 +249,7 @@ fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
             (proxy.rewritten.load(Ordering::Relaxed) >= 2).then_some(())
         });
         until("the reason", TIMEOUT, || {
-            let logged = (0..2).any(|at| cluster.log(at).contains("no version of the protocol is spoken by both"));
+            let logged = (0..2).any(|at| cluster.log(at).contains("no common protocol version"));
             logged.then_some(())
         });
         until("a write of the others", TIMEOUT, || {

@@ -184,10 +184,7 @@ fn path_traversal_layers_are_rejected_and_cleaned_up() {
         layout.add_layer(&archive);
         let name = format!("{}/hostile:{number}", registry.address());
         layout.push(&name);
-        bench
-            .docker
-            .run(&["pull", &name])
-            .assert_fails("leads out of the layer");
+        bench.docker.run(&["pull", &name]).assert_fails("escapes the layer");
         let packed = bench.scratch.join("layout.tar");
         run_tool(
             "tar",
@@ -196,7 +193,7 @@ fn path_traversal_layers_are_rejected_and_cleaned_up() {
         bench
             .docker
             .run(&["load", "-i", &path_string(&packed)])
-            .assert_fails("leads out of the layer");
+            .assert_fails("escapes the layer");
     }
     let images = bench.data_dir().join("images");
     for (subdir, count) in [("layers", 2), ("partial", 0), ("tmp", 0)] {

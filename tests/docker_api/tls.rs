@@ -250,7 +250,7 @@ fn berth_cli_works_over_mutual_tls() {
     run_berth(&["rm", "-f", "box"]).ok();
     let ca = format!("--tlscacert={}", fixture.certificates.path("ca.pem"));
     for (args, expected) in [
-        (&["--tlsverify", &ca, "ps"][..], "it demands a client certificate"),
+        (&["--tlsverify", &ca, "ps"][..], "it requires a client certificate"),
         (
             &["--tlsverify", "--tlscacert=/nonexistent", "ps"],
             "cannot read /nonexistent",

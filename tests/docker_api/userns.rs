@@ -275,7 +275,7 @@ fn userns_host_disables_remapping() {
         let with = format!("run --rm --userns host {flags} app id -u");
         assert_eq!(docker(&bench, &with, ""), "0", "{flags:?}");
     }
-    assert_run_fails(&bench, "--network container:host", "users of the host");
+    assert_run_fails(&bench, "--network container:host", "in the host's user namespace");
     docker(&bench, "run -d --name own app sleep 1000", "");
     assert_run_fails(&bench, "--pid container:own", "without its network");
     docker(&bench, "rm -f host own", "");

@@ -188,7 +188,7 @@ fn keep_alive_and_pipelining_work() {
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
         exchange(
-            "three requests at once, answered in order",
+            "three pipelined requests, responses in order",
             [put("p", "value=1"), put("p", "value=2"), get("/v2/keys/p")].concat(),
             &[
                 ("PUT", "201 …\"value\":\"1\"…"),

@@ -98,7 +98,7 @@ fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
     let create = create.replace("-config config", "-config strict");
     let line =
         format!("{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box");
-    operator.shell(&line).assert_fails("accept no unknown host key");
+    operator.shell(&line).assert_fails("rejects unknown host keys");
 }
 
 /// Uses an `ssh` wrapper to log the base64-encoded remote commands, and checks that they contain no secrets.

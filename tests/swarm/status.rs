@@ -21,7 +21,7 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
         expect_lost(&hosts, 0, 1);
         expect_lost(&hosts, 0, 2);
         assert_eq!(host_list(&hosts, 0).len(), 3);
-        assert!(hosts.berth(0, &["hosts"]).stderr.contains("no majority"));
+        assert!(hosts.berth(0, &["hosts"]).stderr.contains("cannot reach a majority"));
         assert_eq!(cluster_socket(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]), "web");
     }
     for command in [["volume", "create", "data"], ["rm", "-f", "elsewhere"]] {

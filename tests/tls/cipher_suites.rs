@@ -211,7 +211,7 @@ fn unusable_cipher_and_version_flags_are_rejected() {
                 "--tls-max-version",
                 "TLS1.2",
             ],
-            "--cipher-suites: none of them goes with the key of --cert-file",
+            "--cipher-suites: none of them is compatible with the key of --cert-file",
         ),
         (&["--tls-min-version", "TLS1.1"], "--tls-min-version \"TLS1.1\""),
         (

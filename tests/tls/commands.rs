@@ -133,12 +133,12 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
     let without_cert = berth().run(&["--endpoints", &endpoint, "--ca-file", &ca, "get", "/a"]);
     assert_eq!(without_cert.code, 2);
     assert!(
-        without_cert.stderr.contains("it demands a client certificate"),
+        without_cert.stderr.contains("it requires a client certificate"),
         "{without_cert:?}"
     );
     let unchecked = berth().run(&["--endpoints", &endpoint, "--insecure-skip-tls-verify", "get", "/a"]);
     assert!(
-        unchecked.stderr.contains("it demands a client certificate"),
+        unchecked.stderr.contains("it requires a client certificate"),
         "{unchecked:?}"
     );
     for (args, expected_error) in [

@@ -37,11 +37,11 @@ fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
         ),
         (
             format!("{client_flags} --trusted-ca-file={ca} --ca-file={ca}"),
-            "--ca-file: not together with --trusted-ca-file",
+            "--ca-file: cannot be combined with --trusted-ca-file",
         ),
         (
             format!("{client_flags} --auto-tls"),
-            "--auto-tls: not together with --cert-file",
+            "--auto-tls: cannot be combined with --cert-file",
         ),
         (
             peer_flags.clone(),

@@ -103,12 +103,12 @@ impl Browser {
         let page_text = self.run(&format!(
             "const end = performance.now() + {limit};
              return new Promise((done) => {{
-               const look = () => {{
+               const poll = () => {{
                  if ({expression}) done('');
                  else if (performance.now() > end) done(document.body.innerText.slice(0, 3000));
-                 else setTimeout(look, 20);
+                 else setTimeout(poll, 20);
                }};
-               look();
+               poll();
              }});"
         ));
         assert_eq!(page_text, "", "{expression} did not become true");

@@ -65,7 +65,7 @@ impl FromStr for ServiceArg {
             None => (service, None),
         };
         if let Some(reason) = key_segment_error(name) {
-            return Err(format!("{name:?} cannot be the name of a service: {reason}"));
+            return Err(format!("{name:?} is not a valid service name: {reason}"));
         }
         if name.contains('.') {
             return Err(format!("{name:?}: service names with a dot are not supported"));

@@ -197,7 +197,7 @@ impl ParsedFlags {
                 .find(|(known, kind, _)| *known == name && !matches!(kind, FlagKind::Removed(_)));
             let known = known.filter(|(known, _, _)| !matches!(known.as_str(), "config-file" | "version"));
             let Some((name, kind, _)) = known else {
-                return Err(config_error(format!("{location}: there is no such setting")));
+                return Err(config_error(format!("{location}: unknown setting")));
             };
             self.set(name, *kind, &value)
                 .map_err(|reason| config_error(format!("{location}: {reason}")))?;
@@ -349,7 +349,7 @@ mod tests {
                 "'etcd grpc-proxy' is not supported: 'berth proxy', or --proxy on, passes gRPC on to the members",
             ),
             ("--config-file x", 1, "gone: no such file"),
-            ("--config-file odd", 1, "odd line 1: nam: there is no such setting"),
+            ("--config-file odd", 1, "odd line 1: nam: unknown setting"),
             (
                 "--config-file bad",
                 1,

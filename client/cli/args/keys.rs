@@ -11,7 +11,7 @@ use super::containers::ImportArgs;
 
 /// Store connection flags. They go before the subcommand, as in etcdctl.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Store connections (in front of a key command)")]
+#[command(next_help_heading = "Store connections (before a key command)")]
 pub(crate) struct StoreClientFlags {
     /// Store endpoints; same as --endpoints
     #[arg(short = 'C', long, value_name = "URL[,URL]")]

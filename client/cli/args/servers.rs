@@ -102,7 +102,7 @@ pub(crate) struct StoreFlags {
     /// Recover from quorum loss by starting a single-member cluster from the data directory
     ///
     /// New members can then be added; members of the old cluster can never join. Rejected while a quorum is
-    /// still reachable. It takes effect only once, so leaving the flag set is harmless.
+    /// still reachable. Remove the flag afterwards: once members have been added, starting with it fails.
     #[arg(long, env, help_heading = "Store")]
     pub(crate) force_new_cluster: bool,
     /// Number of log entries between snapshots

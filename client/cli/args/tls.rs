@@ -22,7 +22,7 @@ pub(crate) struct ProtocolFlags {
 
 /// TLS flags of a store.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "TLS of a store")]
+#[command(next_help_heading = "Store TLS")]
 pub(crate) struct TlsFlags {
     /// Server certificate for client connections, PEM; addresses without a scheme then use https
     #[arg(long, env, value_name = "FILE")]
@@ -101,7 +101,7 @@ pub(crate) struct StoreTlsFlags {
 
 /// TLS flags of a gateway, for both client and upstream connections.
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "TLS of a gateway")]
+#[command(next_help_heading = "Gateway TLS")]
 pub(crate) struct GatewayTlsFlags {
     /// Server certificate for client connections, PEM; addresses without a scheme then use https
     #[arg(long, env, value_name = "FILE")]

@@ -116,7 +116,7 @@ fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
     };
     let entrypoint = args.entrypoint.as_ref().map(|text| {
         berth_compose::shell_split(text)
-            .ok_or_else(|| Failure::usage(format!("--entrypoint {text:?}: a quote is not closed")))
+            .ok_or_else(|| Failure::usage(format!("--entrypoint {text:?}: unterminated quote")))
     });
     let volume = |text: &String| match text.split_once(':') {
         Some((source, rest)) if source.starts_with('.') => {

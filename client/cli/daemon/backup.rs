@@ -193,7 +193,7 @@ fn warn_about_gaps(restored: &berth_node::RestoredMember, options: &RestoreOptio
         note("the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster");
     } else if restored.header.encrypted && !is_host_data_dir {
         note(
-            "the records of hosts and containers count only in DATA/store, with that host's own DATA/cluster beside it",
+            "the records of hosts and containers are valid only in DATA/store, with that host's own DATA/cluster beside it",
         );
     }
     if options.skip_hash_check && restored.header.id.is_empty() {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use berth_node::{ETCD_VERSION, InitialCluster, NodeConfig, ProxyConfig};
 
 use crate::args::StoreFlags;
-use crate::args::etcd::{self as words, EtcdAction, FlagError, ParsedFlags, config_error};
+use crate::args::etcd::{self as etcd_args, EtcdAction, FlagError, ParsedFlags, config_error};
 use crate::config_yaml;
 use crate::daemon::config::{self, FlagStyle};
 use crate::daemon::log;
@@ -28,7 +28,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let started = match words::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
+    let started = match etcd_args::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
         Ok(EtcdAction::Version) => return print_info(&version()),
         Ok(EtcdAction::Help) => return print_info(&help()),
         Ok(EtcdAction::Serve(parsed)) => match gateway_config(&parsed) {
@@ -70,7 +70,7 @@ fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Leve
         "off" | "" | "on" | "readonly" => {}
         other => {
             return Err(FlagError {
-                code: words::EXIT_PARSE_ERROR,
+                code: etcd_args::EXIT_PARSE_ERROR,
                 message: format!("invalid value {other:?} for flag -proxy: it can be off, on or readonly"),
             });
         }
@@ -134,7 +134,7 @@ fn help() -> String {
         "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the APIs of etcd {ETCD_VERSION}. Each flag may \
          be given with one or two\ndashes, and as a variable: ETCD_DATA_DIR for --data-dir.\n\n"
     );
-    for (name, help) in words::documented_flags() {
+    for (name, help) in etcd_args::documented_flags() {
         text += &format!("  --{name:<28} {help}\n");
     }
     text
@@ -225,7 +225,7 @@ fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
         "info" | "" => Ok(log::Level::Info),
         "warn" => Ok(log::Level::Warn),
         "error" | "dpanic" | "panic" | "fatal" => Ok(log::Level::Error),
-        other => Err(config_error(format!("--log-level {other:?}: there is no such level"))),
+        other => Err(config_error(format!("--log-level {other:?}: unknown level"))),
     }
 }
 

@@ -209,7 +209,9 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
         .client_and_peer()
         .map_err(|error| config_error(error.to_string()))?;
     if clients.auto || peers.auto {
-        return Err(config_error("--proxy: not together with --auto-tls or --peer-auto-tls"));
+        return Err(config_error(
+            "--proxy: cannot be combined with --auto-tls or --peer-auto-tls",
+        ));
     }
     let clients = clients
         .settings(ListenerKind::Clients, Path::new(""))

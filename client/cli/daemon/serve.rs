@@ -80,7 +80,7 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
     let may_forward = args.store.discovery_fallback == "proxy" && config.discovery.is_some();
     let dns = dns::listen(&args.dns.listen, !may_forward).await?;
     if may_forward && !dns.is_empty() {
-        bail!("--listen-dns: not together with --discovery-fallback proxy");
+        bail!("--listen-dns: cannot be combined with --discovery-fallback proxy");
     }
     let settings = config.tls.client.clone();
     let gateway = may_forward.then(|| proxy::fallback_config(&config)).transpose()?;

@@ -71,7 +71,7 @@ impl PortTlsFlags {
         let flag_prefix = kind.flag_prefix();
         if self.ca.is_some() && self.trusted_ca.is_some() {
             return Err(format!(
-                "{flag_prefix}ca-file: not together with {flag_prefix}trusted-ca-file"
+                "{flag_prefix}ca-file: cannot be combined with {flag_prefix}trusted-ca-file"
             ));
         }
         let require_client_cert = self.require_client_cert || self.ca.is_some();
@@ -90,7 +90,7 @@ impl PortTlsFlags {
                     } else {
                         format!("{flag_prefix}{name}")
                     };
-                    return Err(format!("{flag_prefix}auto-tls: not together with {name}"));
+                    return Err(format!("{flag_prefix}auto-tls: cannot be combined with {name}"));
                 }
             }
             let dir = data_dir.join(FIXTURES).join(kind.directory());
@@ -280,7 +280,7 @@ mod tests {
         };
         assert_eq!(
             check(ListenerKind::Peers, both),
-            Err("--peer-ca-file: not together with --peer-trusted-ca-file".to_owned())
+            Err("--peer-ca-file: cannot be combined with --peer-trusted-ca-file".to_owned())
         );
         let auto = |require_client_cert, cert| PortTlsFlags {
             auto: true,
@@ -290,11 +290,11 @@ mod tests {
         };
         assert_eq!(
             check(ListenerKind::Clients, auto(true, None)),
-            Err("--auto-tls: not together with --client-cert-auth".to_owned())
+            Err("--auto-tls: cannot be combined with --client-cert-auth".to_owned())
         );
         assert_eq!(
             check(ListenerKind::Peers, auto(false, file())),
-            Err("--peer-auto-tls: not together with --peer-cert-file".to_owned())
+            Err("--peer-auto-tls: cannot be combined with --peer-cert-file".to_owned())
         );
         let own = check(ListenerKind::Peers, auto(false, None)).expect("settings");
         assert!(own.self_signed && own.cert == Some(PathBuf::from("/d/fixtures/peer/cert.pem")));

@@ -30,7 +30,7 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Result<()> {
-    show::heading("a store: one Raft member, every write is on the disk before it is answered")?;
+    show::heading("a store: one Raft member, every write is on disk before it is acknowledged")?;
     demo.start_store().await?;
     show::success(&format!(
         "{} (data in {})",
@@ -50,7 +50,7 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
     check_responds(&first).await?;
     check_published_port(&engine).await?;
 
-    show::heading("a restart: another address, the same key")?;
+    show::heading("a restart: a new address, the same key")?;
     container_action(demo, &engine, "restart").await?;
     let second = wait_until_registered(demo, &store, &engine, Some(&first)).await?;
     check_responds(&second).await?;
@@ -59,7 +59,7 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
     container_action(demo, &engine, "stop").await?;
     wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
 
-    show::heading("kill -9 of the whole engine: the key goes by its TTL, the container runs on")?;
+    show::heading("kill -9 of the whole engine: the key expires, the container keeps running")?;
     container_action(demo, &engine, "start").await?;
     let third = wait_until_registered(demo, &store, &engine, None).await?;
     let id = demo.engine_pid().context("the engine is gone")?;
@@ -166,7 +166,7 @@ async fn wait_until_registered(
     let expected = format!("{address}:80");
     ensure!(
         old != Some(expected.as_str()),
-        "a restart should give another address than {expected}"
+        "a restart should change the address from {expected}"
     );
     let response = wait_for_address(store, &expected).await?;
     show::command(&[
@@ -258,7 +258,7 @@ async fn check_responds(address: &str) -> anyhow::Result<()> {
     let text = fetch(address).await?;
     show::response(&text)?;
     ensure!(text.starts_with("hello from "), "{url} should say hello");
-    show::success(&format!("the container answers at {address}"))?;
+    show::success(&format!("the container responds at {address}"))?;
     Ok(())
 }
 

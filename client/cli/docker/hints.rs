@@ -88,6 +88,6 @@ mod tests {
         assert!(!late.contains("running"), "{late}");
         let store = |text: &str| with_hint(&SdkError::NoEndpoint(vec![text.to_owned()]).into());
         assert!(store("a: connection refused").contains("`berth store`"));
-        assert!(!store("a did not answer within 5 s").contains("`berth store`"));
+        assert!(!store("a did not respond within 5 s").contains("`berth store`"));
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn run() -> ! {
             exit(1);
         }
     };
-    log(&format!("{} answers on port {PORT}", host_name()));
+    log(&format!("{} responds on port {PORT}", host_name()));
     thread::spawn(move || serve(&listener));
     let received = stop_signals.wait();
     log(&format!("ended by {}", received.map_or("an error", Signal::as_str)));

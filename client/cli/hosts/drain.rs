@@ -200,7 +200,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
             .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
         print(&output::columns(&["CONTAINERS", "FROM", "TO"], lines))?;
     }
-    let question = "Each is stopped, and started anew on the other host without the files that it has written.\n";
+    let question = "Each container is stopped and recreated on the other host, losing the files that it has written.\n";
     if moves.is_empty() || args.dry_run || !args.force && !confirm(question, "nothing was moved")? {
         return Ok(0);
     }

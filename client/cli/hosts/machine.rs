@@ -181,7 +181,7 @@ impl Machines {
         match removed {
             Ok(()) => {}
             Err(error) if !force => {
-                return Err(anyhow!("{error:#}; -f removes {name} from the cluster all the same"));
+                return Err(anyhow!("{error:#}; -f removes {name} from the cluster anyway"));
             }
             Err(_) if is_in_cluster().await? => self.engine.remove_host(&machine.host, true).await?,
             Err(_) => {}

@@ -97,7 +97,7 @@ async fn run_candidate(
         // A second signal skips the wait.
         _ = signals.next() => return ended,
     };
-    let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
+    let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not respond".to_owned()));
     // If the store rejected the candidate, that error is reported instead.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
         report(&format!("{name} stays in the election until its TTL expires: {reason}"));

@@ -160,7 +160,7 @@ pub(crate) fn is_key(name: &str) -> bool {
 pub(crate) async fn remove(session: &Session, args: RmArgs) -> Outcome {
     if args.force || args.volumes {
         return Err(Failure::usage(
-            "--force and --volumes are for containers, and a name with a slash in front is a key".to_owned(),
+            "--force and --volumes are for containers, and a name with a leading slash is a key".to_owned(),
         ));
     }
     for key in &args.names {

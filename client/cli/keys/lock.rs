@@ -150,7 +150,7 @@ async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration)
         // A second signal skips the wait.
         _ = signals.next() => return,
     };
-    if let Err(why) = left.unwrap_or_else(|_| Err("the store does not answer".to_owned())) {
+    if let Err(why) = left.unwrap_or_else(|_| Err("the store does not respond".to_owned())) {
         report(&format!("the lock stays until its TTL expires: {why}"));
     }
 }

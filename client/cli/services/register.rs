@@ -113,7 +113,7 @@ async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
         last_stamp = stamp(file);
         match file::load(file) {
             Ok(services) => registry.replace(services),
-            Err(why) => report(&format!("the services stay as they are: {why}")),
+            Err(why) => report(&format!("keeping the current services: {why}")),
         }
     }
 }
@@ -162,7 +162,7 @@ impl AnnouncerHandle {
         // Sending fails only if the announcer has exited, in which case it holds no keys.
         let _ = stop.send(KeysAtShutdown::Delete);
         if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
-            report("the store does not answer, the keys are left to their time to live");
+            report("the store does not respond, the keys are left to expire");
         }
     }
 }

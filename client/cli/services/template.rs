@@ -72,7 +72,7 @@ pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
     let printed = jobs.iter().filter(|job| job.target.is_none()).count();
     let once = args.once || printed == jobs.len();
     if printed > 0 && !once {
-        let text = "a template without :TARGET is printed once: it goes with --once only";
+        let text = "a template without :TARGET is printed once: it requires --once";
         return Err(Failure::usage(text.to_owned()));
     }
     let job_states = jobs.into_iter().map(|job| JobState {
@@ -124,7 +124,7 @@ impl TemplateRunner {
             let read = match self.render_all(by_change).await {
                 Ok(read) => read,
                 Err(error) => {
-                    self.retry.wait("the files stay as they are", &error).await;
+                    self.retry.wait("keeping the current files", &error).await;
                     continue;
                 }
             };
@@ -212,7 +212,7 @@ impl TemplateRunner {
             let line = commands::line(&check, staged.path(), target)?;
             if let Err(why) = shell::run_captured(&line, Vec::new(), COMMAND_TIMEOUT).await {
                 self.job_states[at].rejected_output = Some(text.to_owned());
-                return Err(format!("{path} stays as it is: {why}"));
+                return Err(format!("{path} is left unchanged: {why}"));
             }
         }
         staged.commit().map_err(|error| format!("{path}: {error}"))?;

@@ -90,7 +90,7 @@ impl DotenvParser<'_> {
         let end = text.find(['=', ':']).unwrap_or(text.len());
         let name = text[..end].trim_end().to_owned();
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(self.location().error(format!("{line:?}: NAME=VALUE belongs there")));
+            return Err(self.location().error(format!("{line:?}: expected NAME=VALUE")));
         }
         if end == text.len() {
             self.skip_line();
@@ -138,7 +138,7 @@ impl DotenvParser<'_> {
             text.push(letter);
         }
         let Some(end) = end else {
-            return Err(self.location().error(format!("{name}: a quote is not closed")));
+            return Err(self.location().error(format!("{name}: unterminated quote")));
         };
         let value = if quote == '"' {
             self.interpolate(name, &unescape(&text))?
@@ -153,7 +153,7 @@ impl DotenvParser<'_> {
         let location = self.location();
         let lookup = |wanted: &str| (self.variables)(wanted).or_else(|| self.parsed.get(wanted).cloned());
         let missing = |missing: &str| {
-            let message = format!("the variable {missing} is not set: it is taken as empty");
+            let message = format!("the variable {missing} is not set: defaulting to an empty string");
             self.warnings.add(&location, &message);
         };
         // Tolerate a stray `$`, which is common in passwords.
@@ -248,9 +248,9 @@ mod tests {
             ("URL=http://h:80/?a=b#c", "URL=http://h:80/?a=b#c"),
             ("J={\"a\": \"b c\"}\nK=a'b'c\\", "J={\"a\": \"b c\"}|K=a'b'c\\"),
             ("P=pa$$w0rd\nQ=a$1 100%\nR=a\\n", "P=pa$w0rd|Q=a$1 100%|R=a\\n"),
-            ("A=1\nx y=2", "f line 2: \"x y=2\": NAME=VALUE belongs there"),
-            ("A=1\n\n=2", "f line 3: \"=2\": NAME=VALUE belongs there"),
-            ("A='1", "f line 1: A: a quote is not closed"),
+            ("A=1\nx y=2", "f line 2: \"x y=2\": expected NAME=VALUE"),
+            ("A=1\n\n=2", "f line 3: \"=2\": expected NAME=VALUE"),
+            ("A='1", "f line 1: A: unterminated quote"),
             ("A=${B:?set it}", "f line 1: A: the variable B is required: set it"),
         ] {
             assert_eq!(read(text), expected, "{text}");

@@ -35,9 +35,7 @@ impl<'a> Fields<'a> {
             Value::Map(map) => map,
             Value::Null => Map::new(),
             Value::Text { .. } | Value::List(_) => {
-                return Err(node
-                    .location
-                    .error(format!("{path}: lines of NAME: VALUE belong there")));
+                return Err(node.location.error(format!("{path}: expected a mapping (NAME: VALUE)")));
             }
         };
         Ok(Self {
@@ -168,7 +166,7 @@ impl<'a> Fields<'a> {
             let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
             let seconds = seconds.and_then(|seconds| seconds.checked_mul(1_000_000_000));
             let time = seconds.or_else(|| duration::nanoseconds(text));
-            time.ok_or("it must be a length of time, such as 1m30s")
+            time.ok_or("it must be a duration, such as 1m30s")
         })
     }
 
@@ -179,7 +177,7 @@ impl<'a> Fields<'a> {
                 .parse()
                 .ok()
                 .or_else(|| duration::nanoseconds(text).map(|time| time / 1000));
-            time.ok_or("it must be a number of microseconds, or a length of time such as 50ms")
+            time.ok_or("it must be a number of microseconds, or a duration such as 50ms")
         })
     }
 
@@ -267,7 +265,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn finish(self) {
         for (key, node) in &self.map {
             if !key.starts_with("x-") {
-                let message = format!("{}: there is no such key; it is left out", self.key(key));
+                let message = format!("{}: unknown key, ignored", self.key(key));
                 self.warnings.add(&node.location, &message);
             }
         }

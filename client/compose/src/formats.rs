@@ -39,7 +39,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
         Value::Map(map) => map,
         Value::Null => return Err(location.error("the file is empty: it needs services")),
         Value::Text { .. } | Value::List(_) => {
-            return Err(location.error("lines of NAME: VALUE belong there"));
+            return Err(location.error("expected a mapping (NAME: VALUE)"));
         }
     };
     let is_service = |name: &str, node: &Node| {
@@ -57,7 +57,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
         // Catch an under-indented service, which would otherwise be ignored.
         if let Some((name, node)) = top.iter().find(|(name, node)| is_service(name, node)) {
             return Err(node.error(format!(
-                "{name}: it looks like a service, which belongs below services: with blanks before its name"
+                "{name}: it looks like a service, which must be indented under services:"
             )));
         }
         return Ok(SpecFile {

@@ -65,7 +65,7 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnin
                 // The result is always a string, even if it looks like a number.
                 *plain = false;
                 *text = substitute(text, variables, &|name| {
-                    let message = format!("the variable {name} is not set: it is taken as empty");
+                    let message = format!("the variable {name} is not set: defaulting to an empty string");
                     warnings.add(location, &message);
                 })
                 .map_err(|message| location.error(format!("{path}: {message}")))?;
@@ -140,7 +140,7 @@ impl Interpolator<'_> {
                 out.push('$');
                 rest = after;
             } else if let Some(after) = rest.strip_prefix('{') {
-                let unclosed = || InterpolationError::Syntax("a brace after $ is not closed".to_owned());
+                let unclosed = || InterpolationError::Syntax("missing closing brace after $".to_owned());
                 let end = find_closing_brace(after).ok_or_else(unclosed)?;
                 out.push_str(&self.braced(&after[..end], depth)?);
                 rest = &after[end + 1..];
@@ -170,7 +170,7 @@ impl Interpolator<'_> {
     fn braced(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         let (name, rest) = text.split_at(name_length(text));
         if name.is_empty() {
-            let message = format!("${{{text}}}: the name of a variable belongs there");
+            let message = format!("${{{text}}}: expected a variable name");
             return Err(InterpolationError::Syntax(message));
         }
         if rest.is_empty() {
@@ -196,7 +196,7 @@ impl Interpolator<'_> {
                 }))
             }
             _ => Err(InterpolationError::Syntax(format!(
-                "${{{text}}}: after the name comes one of :- - :? ? :+ +"
+                "${{{text}}}: the name must be followed by one of :- - :? ? :+ +"
             ))),
         }
     }
@@ -254,11 +254,11 @@ mod tests {
             ("${NO?}", "error: the variable NO is required"),
             ("${EMPTY:?e}", "error: the variable EMPTY is required: e"),
             ("${EMPTY?e}", ""),
-            ("${A", "error: a brace after $ is not closed"),
-            ("${}", "error: ${}: the name of a variable belongs there"),
+            ("${A", "error: missing closing brace after $"),
+            ("${}", "error: ${}: expected a variable name"),
             (
                 "${A/x/y}",
-                "error: ${A/x/y}: after the name comes one of :- - :? ? :+ +",
+                "error: ${A/x/y}: the name must be followed by one of :- - :? ? :+ +",
             ),
         ] {
             assert_eq!(interpolate(text), expected, "{text}");

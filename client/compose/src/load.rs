@@ -199,7 +199,7 @@ impl<'a> Loader<'a> {
             }
         }
         Err(ComposeError::NoFile(format!(
-            "{}: there is no compose.yaml or docker-compose.yml, nor in the folders above; -f names another file",
+            "{}: there is no compose.yaml or docker-compose.yml here or in a parent directory; -f names another file",
             start.display()
         )))
     }
@@ -237,7 +237,7 @@ impl<'a> Loader<'a> {
             return match project_name(&name) {
                 usable if usable == name => Ok(name),
                 _ => Err(ComposeError::Usage(format!(
-                    "the project name {name:?} must consist of small letters, digits, - and _, and begin with a letter or digit"
+                    "the project name {name:?} must consist of lowercase letters, digits, - and _, and begin with a letter or digit"
                 ))),
             };
         }
@@ -249,7 +249,7 @@ impl<'a> Loader<'a> {
             interpolate::tree(&mut node, "name", &lookup, self.warnings)?;
             let name = project_name(node.as_text().unwrap_or_default());
             if name.is_empty() {
-                return Err(node.error("name: it has no letter and no digit"));
+                return Err(node.error("name: it must contain a letter or digit"));
             }
             return Ok(name);
         }
@@ -307,7 +307,7 @@ impl<'a> Loader<'a> {
                 normalize::service(service, &base);
             } else if node.merge_mode != MergeMode::Reset {
                 return Err(node.error(format!(
-                    "services.{name}: a service is lines of NAME: VALUE, such as image: redis"
+                    "services.{name}: a service must be a mapping, such as image: redis"
                 )));
             }
         }

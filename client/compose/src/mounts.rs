@@ -86,7 +86,7 @@ impl Mounts {
         declared: &BTreeMap<String, Volume>,
     ) -> std::result::Result<String, String> {
         let volume = declared.get(name).ok_or_else(|| {
-            format!("there is no {name:?} under volumes: at the top; the path of a folder begins with ./")
+            format!("there is no {name:?} in the top-level volumes; a directory path must start with ./")
         })?;
         self.volumes.insert(name.to_owned());
         Ok(volume.create.name.clone())
@@ -104,7 +104,7 @@ impl Mounts {
         };
         let (target, mode) = rest.split_once(':').unwrap_or((rest, ""));
         if !target.starts_with('/') {
-            return Err("a path in the container begins with a slash".to_owned());
+            return Err("the container path must be absolute".to_owned());
         }
         let source = match source {
             Some(source) if !is_path(source) => Some(self.resolve_volume(source, declared)?),
@@ -253,7 +253,7 @@ impl Mounts {
             let source = fields.text("source")?.unwrap_or_default();
             let content = declared
                 .get(&source)
-                .ok_or_else(|| location.error(format!("{path}: there is no {source:?} under {key}: at the top")))?;
+                .ok_or_else(|| location.error(format!("{path}: there is no {source:?} in the top-level {key}")))?;
             let target = fields.text("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {
                 target
@@ -267,7 +267,8 @@ impl Mounts {
                 Content::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 Content::File(file) => {
                     if uid.is_some() || gid.is_some() || bits.is_some() {
-                        let message = format!("{path}.{source}: the file itself is there, with its own owner and mode");
+                        let message =
+                            format!("{path}.{source}: the file is bind-mounted, so it keeps its owner and mode");
                         warnings.add(&location, &message);
                     }
                     self.binds.push(format!("{file}:{target}:ro"));

@@ -42,7 +42,7 @@ pub struct Project {
 fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     let Some(node) = services else {
         return match top.get("services") {
-            Some(node) => Err(node.error("services: nothing stands below it")),
+            Some(node) => Err(node.error("services: the section is empty")),
             // A file may define only networks and volumes.
             None => Ok(Map::new()),
         };
@@ -50,7 +50,7 @@ fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     match node.value {
         Value::Map(nodes) => Ok(nodes),
         Value::Null | Value::Text { .. } | Value::List(_) => {
-            Err(node.location.error("services: lines of NAME: VALUE belong there"))
+            Err(node.location.error("services: expected a mapping (NAME: VALUE)"))
         }
     }
 }
@@ -132,9 +132,9 @@ impl Project {
             for (name, dependency) in &service.depends_on {
                 if dependency.required && !self.services.contains_key(name) {
                     let why = if self.disabled_services.contains(name) {
-                        "which belongs to a profile that is not asked for"
+                        "which belongs to a profile that is not enabled"
                     } else {
-                        "which is in no file"
+                        "which is not defined"
                     };
                     return Err(service
                         .location
@@ -159,7 +159,7 @@ impl Project {
             if ready.is_empty() {
                 let names = left.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
                 return Err(ComposeError::Usage(format!(
-                    "these services need each other in a circle: {names}"
+                    "dependency cycle between services: {names}"
                 )));
             }
             for name in ready {

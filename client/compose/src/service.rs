@@ -76,22 +76,22 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 
 /// Valid Compose service keys that Berth does not support, with descriptions.
 const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
-    ("gpus", "graphics processors (gpus)"),
+    ("gpus", "GPUs (gpus)"),
     ("credential_spec", "Windows service accounts (credential_spec)"),
-    ("provider", "services that a program provides (provider)"),
+    ("provider", "provider services (provider)"),
     ("models", "language models (models)"),
     (
         "use_api_socket",
         "the engine's socket in a container (use_api_socket); volumes can mount it",
     ),
-    ("post_start", "commands after the start (post_start)"),
-    ("pre_stop", "commands before the stop (pre_stop)"),
+    ("post_start", "post-start hooks (post_start)"),
+    ("pre_stop", "pre-stop hooks (pre_stop)"),
     ("cpu_count", "a Windows-only limit (cpu_count)"),
     ("cpu_percent", "a Windows-only limit (cpu_percent)"),
     ("cpu_rt_period", "real-time scheduling (cpu_rt_period)"),
     ("cpu_rt_runtime", "real-time scheduling (cpu_rt_runtime)"),
     ("storage_opt", "storage options (storage_opt)"),
-    ("pre_start", "commands before the start (pre_start)"),
+    ("pre_start", "pre-start hooks (pre_start)"),
 ];
 
 impl Service {
@@ -212,15 +212,12 @@ fn networks(
         if requested.is_empty() {
             return Ok(Vec::new());
         }
-        return Err(location.error(format!(
-            "{}: it has networks and a network_mode: one of them counts",
-            fields.path
-        )));
+        return Err(location.error(format!("{}: networks and network_mode cannot be combined", fields.path)));
     }
     let mut found = Vec::new();
     for (name, mut fields) in requested {
         if !context.networks.contains_key(&name) {
-            let why = format!("{}: there is no {name:?} under networks: at the top", fields.path);
+            let why = format!("{}: there is no {name:?} in the top-level networks", fields.path);
             return Err(fields.location.error(why));
         }
         let priority = fields.number::<i64>("priority")?.unwrap_or_default();
@@ -238,7 +235,7 @@ fn networks(
             driver_opts: (!options.is_empty()).then_some(options),
             ..EndpointSettings::default()
         };
-        fields.reject_unsupported(&[("interface_name", "names of a container's interfaces (interface_name)")])?;
+        fields.reject_unsupported(&[("interface_name", "interface names (interface_name)")])?;
         fields.finish();
         found.push((-priority, name, settings));
     }

@@ -131,7 +131,7 @@ pub(crate) fn configs_or_secrets(
         let location = fields.location.clone();
         let (external, _) = external(&mut fields)?;
         fields.reject_unsupported(&[
-            ("driver", "drivers of secrets (driver)"),
+            ("driver", "secret drivers (driver)"),
             ("template_driver", "templates (template_driver)"),
         ])?;
         for unused in ["name", "labels"] {
@@ -143,7 +143,7 @@ pub(crate) fn configs_or_secrets(
         fields.finish();
         let content = match (file, text, variable) {
             // Defer the error until a service uses this config or secret.
-            _ if external => Content::Missing("not supported: what a cluster keeps (external)".to_owned()),
+            _ if external => Content::Missing("not supported: Swarm secrets and configs (external)".to_owned()),
             (Some(file), None, None) => Content::File(file),
             (None, Some(text), None) => Content::Text(text),
             (None, None, Some(name)) => {

@@ -68,7 +68,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
     };
     if text.len() > MAX_FILE_BYTES {
         return Err(start.error(format!(
-            "{} bytes are more than the {MAX_FILE_BYTES} that a compose file may have",
+            "{} bytes exceed the limit of {MAX_FILE_BYTES} for a compose file",
             text.len()
         )));
     }
@@ -107,11 +107,11 @@ fn line_of(line: u64) -> usize {
 fn common_mistake(line: &str) -> Option<&'static str> {
     let indent = &line[..line.len() - line.trim_start().len()];
     if indent.contains('\t') {
-        Some("the line begins with a tab; YAML takes only blanks there")
+        Some("the line begins with a tab; YAML must be indented with spaces")
     } else if line.contains('\u{a0}') {
-        Some("the line has a no-break space, which is no blank for YAML")
+        Some("the line has a no-break space, which YAML does not treat as whitespace")
     } else if line.starts_with("```") {
-        Some("the line is Markdown around the file, and no part of it")
+        Some("the line is a Markdown code fence, not YAML")
     } else {
         None
     }
@@ -186,7 +186,7 @@ impl Builder<'_> {
             return Err(location.error("the alias refers to a node that contains it"));
         }
         let Some(found) = self.anchors.get(anchor) else {
-            return Err(location.error(format!("*{anchor}: nothing above has the anchor &{anchor}")));
+            return Err(location.error(format!("*{anchor}: undefined anchor &{anchor}")));
         };
         self.nodes += found.nodes;
         if self.nodes > MAX_NODES {
@@ -266,7 +266,7 @@ impl Builder<'_> {
                     open.merged.push(node);
                 } else if let Some(first) = map.get(&name) {
                     let line = first.location.line;
-                    return Err(node.error(format!("{name}: it stands in line {line} already")));
+                    return Err(node.error(format!("{name}: already defined on line {line}")));
                 } else {
                     map.insert(name, node);
                 }
@@ -279,7 +279,7 @@ impl Builder<'_> {
 
 fn too_many(location: &SourceLocation) -> crate::error::ComposeError {
     location.error(format!(
-        "the file has more than {MAX_NODES} values, those of aliases counted"
+        "the file has more than {MAX_NODES} values after expanding aliases"
     ))
 }
 
@@ -365,22 +365,22 @@ mod tests {
     #[test]
     fn errors_include_line_number() {
         for (text, expected) in [
-            ("a: 1\nb: 2\na: 3", "f line 3: a: it stands in line 1 already"),
-            ("a: *x", "f line 1: *x: nothing above has the anchor &x"),
+            ("a: 1\nb: 2\na: 3", "f line 3: a: already defined on line 1"),
+            ("a: *x", "f line 1: *x: undefined anchor &x"),
             ("a: &x [*x]", "f line 1: the alias refers to a node that contains it"),
             ("[a]: b", "f line 1: expected a name followed by a colon"),
             ("a:\n  <<: x", "f line 2: <<: expected a mapping or a list of mappings"),
             (
                 "name:\u{a0}x\nb:\n  c: d\n",
-                "f line 1: the line has a no-break space, which is no blank for YAML",
+                "f line 1: the line has a no-break space, which YAML does not treat as whitespace",
             ),
             (
                 "```yaml\na: 1\n```\n",
-                "f line 1: the line is Markdown around the file, and no part of it",
+                "f line 1: the line is a Markdown code fence, not YAML",
             ),
             (
                 "a:\n\tb: 1\n",
-                "f line 2: the line begins with a tab; YAML takes only blanks there",
+                "f line 2: the line begins with a tab; YAML must be indented with spaces",
             ),
         ] {
             assert_eq!(read(text), expected, "{text}");
@@ -398,7 +398,7 @@ mod tests {
             text += &format!("a{level}: &a{level} [{}]\n", vec![below; 10].join(", "));
         }
         assert!(
-            read(&text).ends_with("more than 100000 values, those of aliases counted"),
+            read(&text).ends_with("more than 100000 values after expanding aliases"),
             "{}",
             read(&text)
         );
@@ -407,7 +407,7 @@ mod tests {
         let chain: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
         assert!(read(&format!("a0: &a0 x\n{chain}")).contains("are nested"));
         let long = " ".repeat(MAX_FILE_BYTES + 1);
-        assert!(read(&long).starts_with("f: 4194305 bytes are more"));
+        assert!(read(&long).starts_with("f: 4194305 bytes exceed the limit"));
     }
 
     #[test]

@@ -313,7 +313,7 @@ impl Announcer {
             timeout(SHUTDOWN_TIMEOUT, v3.shutdown())
         );
         if !matches!(result, Ok(Ok(()))) {
-            tracing::warn!("the store does not answer, the keys are left to their TTL");
+            tracing::warn!("the store does not respond, the keys are left to expire");
         }
     }
 
@@ -512,7 +512,7 @@ impl Announcer {
         }
         self.known.refused.insert(key.to_owned());
         if self.refused.insert(key.to_owned()) {
-            tracing::warn!(key, %error, "the store refuses the key");
+            tracing::warn!(key, %error, "the store rejected the key");
         }
         Ok(())
     }

@@ -190,7 +190,7 @@ impl Follower {
                 Err(failures) if self.watches.is_none() && !failures.may_pass() => return Err(failures),
                 Err(failures) => {
                     let error = failures.into_error();
-                    self.backoff.wait("no change is seen", &error).await;
+                    self.backoff.wait("changes cannot be watched", &error).await;
                 }
             }
         }

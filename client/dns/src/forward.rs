@@ -42,7 +42,7 @@ pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) ->
         match timeout(UPSTREAM_TIMEOUT, attempt).await {
             Ok(Ok(response)) => return Some(response),
             Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query name server"),
-            Err(_) => tracing::debug!(%server, "a name server did not answer in time"),
+            Err(_) => tracing::debug!(%server, "a name server did not respond in time"),
         }
     }
     None

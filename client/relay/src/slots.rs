@@ -162,7 +162,7 @@ impl RelaySlots {
         // Cap an unlimited file limit at the semaphore's maximum.
         let limit = (files / FILE_LIMIT_DIVISOR).clamp(1, Semaphore::MAX_PERMITS);
         Self {
-            tcp: SlotPool::new(limit, "further connections wait until others end"),
+            tcp: SlotPool::new(limit, "connection limit reached, new connections wait"),
             udp: SlotPool::new(
                 limit,
                 "new clients evict the longest-idle ones, or their datagrams are dropped",

@@ -59,7 +59,7 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
             }
             Err(error) => {
                 if std::mem::take(&mut last_accept_ok) {
-                    tracing::warn!(port = ?listener.local_addr(), %error, "connections wait: they cannot be accepted");
+                    tracing::warn!(port = ?listener.local_addr(), %error, "cannot accept pending connections");
                 }
                 back_off(&error).await;
             }

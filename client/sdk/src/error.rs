@@ -31,7 +31,7 @@ pub enum SdkError {
     #[error(transparent)]
     TlsFiles(#[from] TlsFilesError),
     /// The request timed out; it may or may not have been processed.
-    #[error("{endpoint} did not answer within {seconds} s")]
+    #[error("{endpoint} did not respond within {seconds} s")]
     TimedOut {
         /// The server address.
         endpoint: Endpoint,
@@ -47,7 +47,7 @@ pub enum SdkError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// All endpoints failed. Holds one error message per endpoint.
-    #[error("no store endpoint answers: {}", .0.join("; "))]
+    #[error("no store endpoint responds: {}", .0.join("; "))]
     NoEndpoint(Vec<String>),
     /// The store returned a v2 keys API error.
     #[error("{code}: {message} ({cause}) [{index}]")]
@@ -72,7 +72,7 @@ pub enum SdkError {
         message: String,
     },
     /// The response is not valid for this API.
-    #[error("{endpoint} answered with status {status} and no document of the API: {text:?}")]
+    #[error("{endpoint} responded with status {status} and an unexpected body: {text:?}")]
     Unexpected {
         /// The server address.
         endpoint: Endpoint,

@@ -129,7 +129,7 @@ pub enum TlsProblem {
     #[error("it does not speak TLS; perhaps its URL is http://")]
     Plain,
     /// The server requires a client certificate, and none was sent.
-    #[error("it demands a client certificate")]
+    #[error("it requires a client certificate")]
     Demanded,
     /// The server rejected the client certificate.
     #[error("it refuses the client certificate ({0})")]
@@ -141,7 +141,7 @@ pub enum TlsProblem {
     #[error("it did not finish the handshake in time")]
     Slow,
     /// The host is not a valid DNS name or IP address.
-    #[error("{0:?} is no host that a certificate could be for")]
+    #[error("{0:?} is not a valid host name for a certificate")]
     Host(String),
     /// No trusted CAs could be loaded to verify the server.
     #[error("no authority is trusted")]
@@ -302,7 +302,7 @@ const CLIENT_CERT_ALERTS: [(AlertDescription, &str); 7] = [
     (AlertDescription::UnsupportedCertificate, "not for clients"),
     (AlertDescription::CertificateRevoked, "revoked"),
     (AlertDescription::CertificateExpired, "expired, or not valid yet"),
-    (AlertDescription::CertificateUnknown, "not let in"),
+    (AlertDescription::CertificateUnknown, "access denied"),
     (AlertDescription::UnknownCA, "signed by no authority that it trusts"),
     (AlertDescription::AccessDenied, "access denied"),
 ];

@@ -55,7 +55,7 @@ impl Ports {
             host => {
                 let found = range(host)?;
                 if found.clone().count() != container.clone().count() {
-                    return Err("the ranges of ports have different lengths");
+                    return Err("the port ranges have different lengths");
                 }
                 found.map(|port| port.to_string()).collect()
             }
@@ -97,7 +97,7 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
             if first <= last {
                 Ok(first..=last)
             } else {
-                Err("the range of ports runs backwards")
+                Err("the port range ends before it starts")
             }
         }
     }

@@ -42,7 +42,7 @@ pub fn missing_key(pem: &[u8]) -> &'static str {
     let encrypted = [&b"BEGIN ENCRYPTED PRIVATE KEY"[..], b"Proc-Type: 4,ENCRYPTED"];
     let has = |mark: &[u8]| pem.windows(mark.len()).any(|part| part == mark);
     if encrypted.into_iter().any(has) {
-        "private key without a password (this one is encrypted: openssl pkey writes it in clear)"
+        "private key without a password (this one is encrypted: openssl pkey decrypts it)"
     } else {
         "private key"
     }

@@ -64,7 +64,7 @@ impl Tls {
     /// Replaces the configuration for new connections.
     pub(crate) fn replace(&self, config: ServerConfig) {
         self.config.set(Arc::new(config));
-        tracing::info!("certificates of the TCP ports read again");
+        tracing::info!("certificates of the TCP ports reloaded");
     }
 
     /// The current TLS configuration, after checking the files for changes if that is due.
@@ -82,7 +82,7 @@ impl Tls {
         let Some(files) = &self.files else { return };
         match self.config.reload_if_changed(|| read(files)) {
             None => {}
-            Some(Ok(())) => tracing::info!("certificates of the TCP ports read again"),
+            Some(Ok(())) => tracing::info!("certificates of the TCP ports reloaded"),
             Some(Err(error)) => tracing::error!(
                 error = chain(&error),
                 "new certificates of the TCP ports cannot be used; keeping the old ones"

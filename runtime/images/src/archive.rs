@@ -215,7 +215,7 @@ impl<R: Read> Read for Content<'_, R> {
         }
         let length = (&mut archive.reader).take(archive.remaining).read(buffer)?;
         if length == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends within an entry"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated entry"));
         }
         archive.remaining -= length as u64;
         Ok(length)
@@ -229,7 +229,7 @@ impl Extensions {
 }
 
 fn truncated() -> ArchiveError {
-    ArchiveError::Read(io::Error::new(io::ErrorKind::UnexpectedEof, "it ends within an entry"))
+    ArchiveError::Read(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated entry"))
 }
 
 fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
@@ -283,10 +283,10 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         u32::try_from(value)
             .ok()
             .filter(|id| *id != u32::MAX)
-            .ok_or(ArchiveError::Header("a user or group number that does not fit"))
+            .ok_or(ArchiveError::Header("UID or GID out of range"))
     };
     let number = |field: &[u8]| -> Result<u32, ArchiveError> {
-        u32::try_from(unsigned(field)?).map_err(|_| ArchiveError::Header("a number that does not fit"))
+        u32::try_from(unsigned(field)?).map_err(|_| ArchiveError::Header("number out of range"))
     };
     let is_device = matches!(kind, Kind::CharacterDevice | Kind::BlockDevice);
     let entry = Entry {
@@ -342,7 +342,7 @@ fn resolved_name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>
         return Err(ArchiveError::Limit(format!("{NAME_LIMIT} bytes in a name")));
     }
     if name.contains(&0) {
-        return Err(ArchiveError::Header("a zero byte in a name"));
+        return Err(ArchiveError::Header("a NUL byte in a name"));
     }
     Ok(name)
 }
@@ -464,7 +464,7 @@ fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
         let (key, value) = (record[..equals].to_vec(), record[equals + 1..].to_vec());
         match found.iter().find(|(other, _)| *other == key) {
             Some((_, other)) if *other != value => {
-                return Err(ArchiveError::Header("two extension records that disagree"));
+                return Err(ArchiveError::Header("conflicting extension records"));
             }
             Some(_) => {}
             None if found.len() == RECORD_LIMIT => {

@@ -94,7 +94,7 @@ pub enum ImageError {
         found: String,
     },
     /// The file of image names is corrupt.
-    #[error("{path:?} is damaged: delete it, and the images stay and lose their names")]
+    #[error("{path:?} is damaged: delete it; the images are kept but lose their tags")]
     CorruptNamesFile {
         /// The file.
         path: PathBuf,
@@ -225,7 +225,9 @@ pub enum ArchiveError {
     #[error("cannot be read: {0}")]
     Read(#[source] io::Error),
     /// The archive is `docker save` output, not a root filesystem.
-    #[error("it holds images, not the files of one: docker export CONTAINER makes an archive that can be imported")]
+    #[error(
+        "it contains saved images, not a root file system: docker export CONTAINER makes an archive that can be imported"
+    )]
     DockerSaveArchive,
     /// A tar header is malformed.
     #[error("{0}")]

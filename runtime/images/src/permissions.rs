@@ -68,8 +68,7 @@ impl FromStr for ChmodSpec {
         let mut changes = [None; MAX_CLAUSES];
         for (slot, part) in changes.iter_mut().zip(parts) {
             let change = clause(part);
-            *slot =
-                Some(change.ok_or_else(|| format!("invalid chmod parameter: '{text}': {part:?} is not understood"))?);
+            *slot = Some(change.ok_or_else(|| format!("invalid chmod parameter: '{text}': {part:?} is not valid"))?);
         }
         Ok(Self::Symbolic(changes))
     }

@@ -352,7 +352,7 @@ fn path_components(path: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
     for part in path.split(|byte| *byte == b'/') {
         match part {
             b"" | b"." => {}
-            b".." => return Err("leads out of the layer"),
+            b".." => return Err("escapes the layer"),
             part => components.push(validate_component(part)?.to_vec()),
         }
         if components.len() > DEPTH_LIMIT {

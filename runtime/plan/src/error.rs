@@ -179,7 +179,7 @@ pub enum PlanError {
     Relabel(String),
     /// The seccomp profile blocks a syscall needed to fork safely into the container.
     #[error(
-        "container {id}: its seccomp profile refuses {call}, so nothing can begin in it safely while others may trace it"
+        "container {id}: its seccomp profile denies {call}, so a process cannot start in it safely while others may trace it"
     )]
     SeccompBlocksFork {
         /// The container ID.
@@ -249,6 +249,6 @@ pub enum PlanError {
     #[error("Decoding seccomp profile failed: {0}")]
     Profile(String),
     /// The seccomp filter exceeds the kernel's instruction limit.
-    #[error("system call filter has {0} instructions, the kernel takes 4096")]
+    #[error("system call filter has {0} instructions, the kernel's limit is 4096")]
     FilterTooLong(usize),
 }

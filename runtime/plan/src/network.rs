@@ -46,13 +46,13 @@ pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError>
     }
     let joined = spec.network == Network::Joined;
     if spec.network_of.is_some() != joined || placement.joined_dir.is_some() != joined {
-        return mismatch("a network is joined without the container that has it");
+        return mismatch("a network is joined without the container that owns it");
     }
     if !placement.ports.is_empty() && !connected {
         return mismatch("ports are published without the bridge");
     }
     if placement.ports.iter().any(|port| port.host_port == 0) {
-        return mismatch("the host's side of a published port was not chosen");
+        return mismatch("no host port was allocated for a published port");
     }
     Ok(())
 }

@@ -139,7 +139,7 @@ fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
         })
     };
     if spec.id.is_empty() || spec.id.starts_with('.') || !spec.id.bytes().all(is_allowed) {
-        return mismatch("the id has other characters than letters, digits, '_', '.' and '-'");
+        return mismatch("the id has characters other than letters, digits, '_', '.' and '-'");
     }
     if !placement.container_dir.is_absolute() {
         return mismatch("the container's directory is not absolute");

@@ -34,7 +34,7 @@ impl IdRange {
         }
         // `u32::MAX` is not a valid ID.
         if first.checked_add(count).is_none() {
-            return Err("it goes beyond the highest id");
+            return Err("it exceeds the maximum id");
         }
         Ok(Self { first, count })
     }
@@ -182,7 +182,7 @@ mod tests {
         }
         assert_eq!(bad("web:0:65536"), message("it includes the host's root id"));
         assert_eq!(bad("web:1:65535"), message("it has fewer than 65536 ids"));
-        assert_eq!(bad("web:4294901760:65536"), message("it goes beyond the highest id"));
+        assert_eq!(bad("web:4294901760:65536"), message("it exceeds the maximum id"));
         assert_eq!(bad("web:4294901759:65536"), "4294901759+65536");
         let far = format!("{}web:1:65536", "x:1:1\n".repeat(MAX_LINES));
         assert_eq!(bad(&far), "there is no range of ids for \"web\"");

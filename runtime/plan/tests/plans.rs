@@ -414,10 +414,10 @@ fn plans_match_golden_files() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// `refusals.txt` lists invalid requests, each followed by its expected error.
+/// `errors.txt` lists invalid requests, each followed by its expected error.
 #[test]
 fn invalid_requests_match_golden_errors() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/refusals.txt");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/errors.txt");
     let text = fs::read_to_string(&path).expect("a text");
     let mut rendered = String::new();
     let lines: Vec<&str> = text.lines().collect();
@@ -443,7 +443,7 @@ fn invalid_requests_match_golden_errors() {
         }
     }
     if rendered != text {
-        let actual_path = write_actual("refusals.txt", &rendered);
+        let actual_path = write_actual("errors.txt", &rendered);
         panic!("now {}\n{rendered}", actual_path.display());
     }
     assert!(!text.contains("    accepted"), "an invalid request was accepted");
@@ -468,7 +468,7 @@ const OMITTED_BY_DEFAULT: [&str; 7] = [
 fn every_option_has_a_case() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let read = |path: PathBuf| fs::read_to_string(path).expect("a text");
-    let mut cases = read(tests.join("refusals.txt"));
+    let mut cases = read(tests.join("errors.txt"));
     for entry in fs::read_dir(tests.join("plans")).expect("the cases") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();

@@ -98,7 +98,7 @@ impl Connector {
         };
         let proxy_uri = proxy.uri().clone();
         if !matches!(proxy_uri.scheme_str(), Some("http" | "https")) {
-            return Err(format!("proxy {proxy_uri}: only proxies that speak HTTP are used").into());
+            return Err(format!("proxy {proxy_uri}: only HTTP proxies are supported").into());
         }
         if uri.scheme_str() == Some("http") {
             let connection = self.connect_direct(proxy_uri).await?;

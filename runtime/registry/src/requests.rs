@@ -370,7 +370,7 @@ pub(crate) async fn response_error(host: &str, response: Response<Incoming>) -> 
             text.lines().next().unwrap_or_default()
         };
         format!(
-            "{host} answers {status}{}{text}",
+            "{host} responded with {status}{}{text}",
             if text.is_empty() { "" } else { ": " }
         )
     } else {

@@ -1,10 +1,10 @@
 //! The client-facing server. This file lists all URL routes.
 //!
 //! ```text
-//!   listener ──► connection ──► direct ─────► v2::keys      fast path for simple key requests
+//!   listener ──► connection ──► fast_path ──► v2::keys      fast path for simple key requests
 //!                     ├───────► hyper ──────► routes ──► v2, v3 as JSON, pages
 //!                     ├───────► http2 ──────► v3::grpc
-//!                     └───────► live                        streaming responses
+//!                     └───────► streaming                   streaming responses
 //! ```
 
 mod connection;
@@ -29,7 +29,7 @@ use connection::PortService;
 use std::sync::Arc;
 
 /// All routes except `/v2/keys`, the hot path, and `/berth/transaction`, which reads its body the same way.
-/// `PortService` passes those directly to [`keys::answer`] and [`transaction::answer`]. The handlers reject
+/// `PortService` passes those directly to `keys::respond` and `transaction::respond`. The handlers reject
 /// unsupported methods with etcd's messages.
 fn routes(app: Arc<App>) -> Router {
     Router::new()

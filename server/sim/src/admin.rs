@@ -72,7 +72,7 @@ impl World {
         if self.admin.prng.below(8) == 0 {
             let voters: Vec<u64> = membership.voters.iter().copied().collect();
             let to = self.admin.prng.pick(&voters).filter(|_| self.admin.prng.coin());
-            self.count("leadership handed on");
+            self.count("leadership transferred");
             return self.step(at, Input::TransferLeader { to });
         }
         let Some(change) = self.pick_change(&membership) else {
@@ -163,7 +163,7 @@ impl World {
 
     pub(crate) fn on_change_reply(&mut self, at: usize, reply: &ChangeReply) -> CheckResult {
         let member = self.members[at].id;
-        self.trace.record(self.now, "change answered", &[member, reply.id.0]);
+        self.trace.record(self.now, "change response", &[member, reply.id.0]);
         self.trace.annotate(|| format!("{:?}", reply.outcome));
         let request = self.admin.pending.remove(&reply.id.0);
         let Some(request) = request.filter(|request| request.member == member) else {
@@ -227,7 +227,7 @@ impl World {
 
     pub(crate) fn notify_removed(&mut self, at: usize, to: u64) -> CheckResult {
         let by = self.members[at].id;
-        self.count("members told of their removal");
+        self.count("members notified of their removal");
         require(
             self.oracle.membership().removed.contains(&to),
             Invariant::Membership,

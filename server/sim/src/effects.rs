@@ -179,7 +179,7 @@ impl World {
             DiskError::NoSpace => {
                 self.count("disk full");
                 if self.is_leader(at) {
-                    self.count("leader ended by a full disk");
+                    self.count("leader stopped by a full disk");
                 }
             }
             DiskError::PowerLoss | DiskError::Wal(_) | DiskError::Snapshot(_) | DiskError::ModelMismatch(_) => {
@@ -238,7 +238,7 @@ impl World {
 
     /// Schedules a forwarded write that was definitely not sent to be proposed again.
     fn schedule_repropose(&mut self, at: usize, message: &Message) {
-        self.count("forwards given back");
+        self.count("forwarded writes returned");
         let (generation, entries) = (self.members[at].generation, message.entries.clone());
         let delay = self.schedule_prng.below(MAX_REPROPOSE_DELAY_US);
         self.schedule(delay, at, SimEvent::Repropose { generation, entries });
@@ -293,7 +293,7 @@ impl World {
             .zip(request)
             .and_then(|(replica, request)| replica.view().get(&request.key, false).ok());
         let result = read_result(node.as_ref());
-        self.count("reads answered");
+        self.count("reads completed");
         self.complete_request(at, id, Outcome::Completed(self.now, result))
     }
 
@@ -356,7 +356,7 @@ impl World {
 
     /// Checks that a reply's event was committed and matches the request.
     fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
-        self.count("writes answered");
+        self.count("writes completed");
         let known = self.oracle.event(event.index).is_some_and(|known| **known == *event);
         let request = self.workload.request(id.0);
         let value = request.and_then(|request| request.call.value());

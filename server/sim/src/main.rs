@@ -205,7 +205,7 @@ fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     println!("again: {}", options.command());
     let shrunk = (!arguments.no_shrink && !arguments.keep_going).then(|| shrink(options, outcome));
     if let Some((shrunk, failure)) = shrunk.flatten() {
-        println!("made small: {failure}");
+        println!("minimized: {failure}");
         println!("again: {} --no-shrink", shrunk.command());
     }
 }

@@ -184,9 +184,9 @@ impl World {
             }
             Fault::DiskError | Fault::FullDisk | Fault::Rot => self.inject_disk_fault(at, fault),
             Fault::HandOver => {
-                self.count("leadership handed on");
+                self.count("leadership transferred");
                 if self.network.has_fault() {
-                    self.count("hand-over during a network fault");
+                    self.count("leadership transfer during a network fault");
                 }
                 return self.step(at, Input::TransferLeader { to: None });
             }

@@ -60,7 +60,7 @@ impl World {
         let Some(leader) = (0..self.members.len()).find(|at| self.is_leader(*at)) else {
             return;
         };
-        self.count("living leader taken for gone");
+        self.count("live leader reported as down");
         let all = self.peer_down.prng.below(4) == 0;
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             if all || self.peer_down.prng.coin() {

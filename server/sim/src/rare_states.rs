@@ -8,19 +8,19 @@ pub const RARE_STATES: [&str; 39] = [
     "one member",
     "three members",
     "five members",
-    "members come and go",
+    "membership churn",
     "crash of a leader",
-    "crash while two sets of voters count",
+    "crash during joint consensus",
     "crash while a snapshot is installed",
     "crash while a snapshot is saved",
     "recoveries cut",
     "damage refused",
-    "snapshot lost on its way",
+    "snapshot lost in transit",
     "snapshot installed under open watches",
     "watch opened while a snapshot is installed",
     "watches cleared",
-    "two snapshots on their way at once",
-    "torn: the draft of a segment",
+    "two snapshots in transit at once",
+    "torn: a temporary segment",
     "torn: the header of a record",
     "torn: the data of a record",
     "torn: between two records",
@@ -28,16 +28,16 @@ pub const RARE_STATES: [&str; 39] = [
     "torn: the data of a last record",
     "torn: a snapshot",
     "torn: sectors of a batch",
-    "torn: sectors of a draft",
+    "torn: sectors of a temporary segment",
     "torn: sectors of a snapshot",
     "disk full at a leader",
-    "leader ended by a full disk",
+    "leader stopped by a full disk",
     "learner promoted during a network fault",
     "member removed while cut off",
     "leader removed through itself",
-    "hand-over during a network fault",
-    "living leader taken for gone",
-    "write answered under another leader",
+    "leadership transfer during a network fault",
+    "live leader reported as down",
+    "write completed under another leader",
     "lease expired under another leader",
     "clocks drift",
     "clock set back",
@@ -67,7 +67,7 @@ impl World {
             _ => "three members",
         });
         if churn {
-            self.count("members come and go");
+            self.count("membership churn");
         }
         if self.faults.drift_ppm > 0 {
             self.count("clocks drift");
@@ -81,7 +81,7 @@ impl World {
         }
         let replica = self.members[at].replica.as_ref();
         if replica.is_some_and(|replica| replica.membership().is_joint()) {
-            self.count("crash while two sets of voters count");
+            self.count("crash during joint consensus");
         }
         if self.members[at].disk.is_installing_snapshot() {
             self.count("crash while a snapshot is installed");
@@ -131,7 +131,7 @@ impl World {
     pub(crate) fn cover_write_reply(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
         let now = self.term_and_leader(at);
         if at_proposal.is_some_and(|(term, leader)| leader != 0 && term < now.0 && leader != now.1) {
-            self.count("write answered under another leader");
+            self.count("write completed under another leader");
         }
     }
 }

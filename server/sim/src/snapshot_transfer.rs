@@ -17,14 +17,14 @@ impl World {
         self.trace.record(self.now, "send snapshot", &[from, to]);
         let transfer = self.network.transfer(from, to);
         if transfer.arrival.is_none() {
-            self.count("snapshot lost on its way");
+            self.count("snapshot lost in transit");
         }
         let report_at = self.now + transfer.report.0;
         let sending = &mut self.members[at].snapshot_transfers;
         sending.retain(|_, until| *until > self.now);
         sending.insert(to, report_at);
         if sending.len() > 1 {
-            self.count("two snapshots on their way at once");
+            self.count("two snapshots in transit at once");
         }
         let receiver = self.members.iter().position(|member| member.id == to);
         let hidden = self.is_hidden(to);

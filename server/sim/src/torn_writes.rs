@@ -17,7 +17,7 @@ pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Op
         return None;
     }
     match path {
-        Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => Some("torn: the draft of a segment"),
+        Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => Some("torn: a temporary segment"),
         Some(path) if wal::number(path).is_some() => Some(batch_label(bytes, kept)),
         Some(_) => Some("torn: a snapshot"),
         None => Some("torn: a file without a name"),
@@ -27,7 +27,7 @@ pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Op
 /// The coverage label for a write of which only some sectors survived.
 pub(crate) fn sectors_label(path: Option<&Path>) -> &'static str {
     match path {
-        Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a draft",
+        Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a temporary segment",
         Some(path) if wal::number(path).is_some() => "torn: sectors of a batch",
         Some(_) => "torn: sectors of a snapshot",
         None => "torn: sectors of a file without a name",
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(label(128), None);
         assert_eq!(
             prefix_label(Some(Path::new("log/prepare.tmp")), &batch, 9),
-            Some("torn: the draft of a segment")
+            Some("torn: a temporary segment")
         );
     }
 }

@@ -417,7 +417,7 @@ impl World {
         self.trace.record(self.now, "tick", &[self.members[at].id]);
         let paused = self.members[at].disk.is_full() && !self.reduction.no_expiry_pause;
         if std::mem::replace(&mut self.members[at].expiry_paused, paused) != paused {
-            self.count("time held or let go");
+            self.count("time paused or resumed");
             self.step(at, Input::Renewals { possible: !paused })?;
         }
         self.step(at, Input::Tick)

@@ -75,7 +75,7 @@ pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()>
         rows.push(row);
     }
     let header = [
-        "answers that are on the disk, ms",
+        "durable responses, ms",
         "one flush of it",
         "a create by itself",
         "each of 50 at once",

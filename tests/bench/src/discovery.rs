@@ -137,7 +137,7 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
         row("start of a container until DNS finds it", &mut until_resolves, 1),
         row("stop of a container until DNS finds it no more", &mut until_removed, 1),
         row(
-            "start of a container until the answer, with its key",
+            "container start until the response, with its key",
             &mut with_registration,
             1,
         ),
@@ -221,7 +221,7 @@ fn compare_dns_servers(
     }
     let header = [
         "DNS with the same names, on two processors",
-        "answers a second",
+        "responses per second",
         "CPU s per 10 000",
         "lost",
     ];

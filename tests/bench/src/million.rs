@@ -56,7 +56,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     let first_term = term(leader)?;
     let cluster_rate = import(berth, leader, &file, keys)?;
     table(
-        &[&format!("import of {keys} keys"), "thousand a second"],
+        &[&format!("import of {keys} keys"), "thousand per second"],
         &[("one member", single_rate), ("three members", cluster_rate)]
             .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
     );

@@ -175,7 +175,7 @@ fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
             &max_latency,
             "ms",
         ),
-        row("keys imported", sizes, &imports, "thousand a second"),
+        row("keys imported", sizes, &imports, "thousand per second"),
     ])
 }
 

@@ -26,9 +26,9 @@ const KILLS: usize = 9;
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const ROWS: [&str; 9] = [
-    "Range, requests a second",
+    "Range, requests per second",
     "Range, µs of processor",
-    "Put, requests a second",
+    "Put, requests per second",
     "Put, µs of processor",
     "events a second to 1,000 watchers",
     "MiB with 100,000 keys",

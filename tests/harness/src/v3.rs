@@ -64,7 +64,7 @@ impl V3 {
             body.as_bytes(),
             self.timeout,
         );
-        let response = response.map_err(|error| format!("no answer: {error}"))?;
+        let response = response.map_err(|error| format!("no response: {error}"))?;
         let document: Value = serde_json::from_slice(&response.body).map_err(|_| response.text())?;
         match document.get("error") {
             Some(error) => Err(error["message"]

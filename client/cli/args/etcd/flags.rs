@@ -229,7 +229,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     (
         "config-file",
         FlagKind::Text,
-        "YAML file with flags by their names; all other flags and variables are ignored then",
+        "YAML configuration file; if set, all other flags and variables are ignored",
     ),
     (
         "wal-dir",

@@ -144,7 +144,7 @@ const INVALID_COMMAND_LINES: &[(&str, &str)] = &[
         "--initial-cluster must include default=http://localhost:2380 given \
              --initial-advertise-peer-urls=http://localhost:2380",
     ),
-    ("--log-level loud", "--log-level \"loud\": there is no such level"),
+    ("--log-level loud", "--log-level \"loud\": unknown level"),
     (
         "--cors a.b",
         "--cors \"a.b\": it must be SCHEME://HOST[:PORT], or * for all",

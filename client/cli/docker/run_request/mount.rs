@@ -120,7 +120,7 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
         if chars.next_if_eq(&'"').is_some() {
             loop {
                 match chars.next() {
-                    None => return Err("a double quote is not closed".to_owned()),
+                    None => return Err("unterminated double quote".to_owned()),
                     Some('"') if chars.next_if_eq(&'"').is_none() => break,
                     Some(character) => field.push(character),
                 }
@@ -161,7 +161,7 @@ mod tests {
                 "target=/a,tmpfs-size=1m",
                 "cannot mix 'tmpfs-*' options with mount type 'volume'",
             ),
-            ("target=/a,\"source=b", "a double quote is not closed"),
+            ("target=/a,\"source=b", "unterminated double quote"),
         ] {
             assert_eq!(check(text), expected, "{text}");
         }

@@ -114,11 +114,11 @@ fn errors_name_the_invalid_flag() {
         ),
         (
             "-p 1-2:80-82 app",
-            r#"--publish "1-2:80-82": the ranges of ports have different lengths"#,
+            r#"--publish "1-2:80-82": the port ranges have different lengths"#,
         ),
         (
             "--expose 9-8 app",
-            r#"--expose "9-8": the range of ports runs backwards"#,
+            r#"--expose "9-8": the port range ends before it starts"#,
         ),
         ("-m lots app", r#"--memory "lots": the unit must be b, k, m, g, t or p"#),
         ("--cpus x app", r#"--cpus "x": expected a number of CPUs, such as 0.5"#),

@@ -27,7 +27,7 @@ const VARIABLES: [&str; 4] = [
 
 /// The certificate directory. Its name includes the host ID, because a machine name can be reused.
 pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
-    let home = std::env::home_dir().context("this user has no home for certificates")?;
+    let home = std::env::home_dir().context("this user has no home directory for certificates")?;
     let id: String = machine.host.chars().filter(char::is_ascii_hexdigit).take(12).collect();
     Ok(home.join(".berth/machines").join(format!("{}-{id}", machine.name)))
 }

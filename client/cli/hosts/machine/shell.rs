@@ -235,7 +235,7 @@ fn troubleshooting_hint(stderr: &str, is_ssh_error: bool) -> Option<&'static str
     Some(if stderr.contains("Permission denied") {
         "Name a key that the machine accepts with --generic-ssh-key, or add it to your agent (ssh-add); ssh-copy-id installs one"
     } else if stderr.contains("host key is known") {
-        "Your settings of ssh accept no unknown host key: check the machine's, and add it to known_hosts"
+        "Your ssh configuration rejects unknown host keys: check the machine's, and add it to known_hosts"
     } else if stderr.contains("Host key verification failed") {
         "If the machine was reinstalled, remove its old key with ssh-keygen -R"
     } else {

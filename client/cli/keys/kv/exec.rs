@@ -34,7 +34,7 @@ pub(crate) async fn run(session: &Session, args: ExecWatchArgs) -> Outcome {
 async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) -> Outcome {
     if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
-            "{service:?} cannot be the name of a service: {reason}"
+            "{service:?} is not a valid service name: {reason}"
         )));
     }
     let directory = services_directory(&args.prefix);

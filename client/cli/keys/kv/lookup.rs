@@ -49,7 +49,7 @@ pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
     let LookupArgs { service, port, .. } = &args;
     if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
-            "{service:?} cannot be the name of a service: {reason}"
+            "{service:?} is not a valid service name: {reason}"
         )));
     }
     let services = services_directory(&args.prefix);
@@ -148,7 +148,7 @@ impl LookupQuery<'_> {
             let endpoints = match self.apply_filter(self.endpoints(change.files.iter())).await {
                 Ok(endpoints) => endpoints,
                 Err(error) if error.may_pass() => {
-                    retry.wait("no change is seen", &error).await;
+                    retry.wait("changes cannot be watched", &error).await;
                     follower.force_relist();
                     continue;
                 }

@@ -239,7 +239,7 @@ impl Session {
         match self.style {
             CliStyle::Berth => Failure::new(
                 STORE_UNREACHABLE,
-                anyhow::anyhow!("the store did not answer within {total_timeout:?}"),
+                anyhow::anyhow!("the store did not respond within {total_timeout:?}"),
             ),
             CliStyle::Etcdctl => failures::error(STORE_ERROR, "context deadline exceeded"),
         }

@@ -72,7 +72,7 @@ impl<'a> ChangeStream<'a> {
                         report(&format!("changes were missed: {why}"));
                     }
                     Err(failures) => {
-                        let retry_result = retry.wait_if_retryable("no change is seen", failures).await;
+                        let retry_result = retry.wait_if_retryable("changes cannot be watched", failures).await;
                         retry_result.map_err(failed)?;
                     }
                 }

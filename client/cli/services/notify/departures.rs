@@ -218,7 +218,7 @@ mod tests {
     fn uses_reason_reported_by_host() {
         let document = |state: &str| {
             format!(
-                r#"{{"id":"7","name":"web1","state":"{state}","reason":"no answer","ports":[{{"address":"a:80"}},{{"address":"a:81"}}]}}"#
+                r#"{{"id":"7","name":"web1","state":"{state}","reason":"no response","ports":[{{"address":"a:80"}},{{"address":"a:81"}}]}}"#
             )
         };
         let (healthy, unhealthy) = (document("healthy"), document("unhealthy"));

@@ -38,7 +38,7 @@ pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBa
                 Ok(()) => *lost = 0,
                 Err(why) => {
                     *lost += batch.count();
-                    report(&format!("a notice is lost after {MAX_ATTEMPTS} tries: {why}"));
+                    report(&format!("notification dropped after {MAX_ATTEMPTS} attempts: {why}"));
                 }
             }
         }
@@ -69,12 +69,12 @@ impl Receiver {
         let call = Call::new(Method::POST, url.path.clone()).body("application/json", document.to_owned());
         let transport = Transport::new(url.server.clone());
         let response = timeout(ATTEMPT_TIMEOUT, transport.send(call)).await;
-        let response = response.map_err(|_| format!("{} did not answer within {ATTEMPT_TIMEOUT:?}", url.server))?;
+        let response = response.map_err(|_| format!("{} did not respond within {ATTEMPT_TIMEOUT:?}", url.server))?;
         let status = response.map_err(|error| error.chain())?.status;
         if status.is_success() {
             Ok(())
         } else {
-            Err(format!("{} answered with status {status}", url.server))
+            Err(format!("{} responded with status {status}", url.server))
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::args::ServiceFlags;
 use crate::config_file;
 use crate::config_yaml::{Token, Tokens};
 
-const NOT_A_SERVICE: &str = "services are names, with lines of FLAG: VALUE below each";
+const NOT_A_SERVICE: &str = "expected service names, each with a mapping of FLAG: VALUE";
 
 /// A service entry whose settings are not yet validated.
 #[derive(Debug)]
@@ -214,8 +214,8 @@ mod tests {
                 "f line 3: e: duplicate service at x:1/tcp",
             ),
             ("db:\n  addr: x:1\n  addr: x:2", "f line 3: db: duplicate setting addr"),
-            ("- db", "f line 1: services are names"),
-            ("db: x:1", "f line 1: services are names"),
+            ("- db", "f line 1: expected service names"),
+            ("db: x:1", "f line 1: expected service names"),
         ] {
             assert!(
                 parse_summary(text, false).starts_with(expected),
@@ -228,7 +228,7 @@ mod tests {
                 "[db]\naddr = \"x:1\"\nport = 1",
                 "f line 3: db: there is no setting port",
             ),
-            ("db = 1", "f line 1: services are names"),
+            ("db = 1", "f line 1: expected service names"),
             ("[db]\naddr = 1.5", "f line 2: db: addr: it must be"),
             ("[db\n", "f line "),
         ] {

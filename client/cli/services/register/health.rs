@@ -74,7 +74,7 @@ async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Durat
     // A service that listens on all addresses is reachable on loopback.
     let host = address.host.as_deref().unwrap_or("127.0.0.1");
     let target = format!("{host}:{}", address.port);
-    let timed_out = |_| format!("{target} did not answer within {limit:?}");
+    let timed_out = |_| format!("{target} did not respond within {limit:?}");
     match check {
         ServiceCheck::Tcp => {
             let connected = timeout(limit, TcpStream::connect(&target)).await;
@@ -89,7 +89,7 @@ async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Durat
         }
         ServiceCheck::Url(server, path) => {
             let result = timeout(limit, get(server.clone(), path)).await;
-            result.map_err(|_| format!("{server} did not answer within {limit:?}"))?
+            result.map_err(|_| format!("{server} did not respond within {limit:?}"))?
         }
         ServiceCheck::Script(line) => shell::run_captured(line, Vec::new(), limit).await,
     }

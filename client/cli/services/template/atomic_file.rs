@@ -111,7 +111,7 @@ impl StagedFile {
     /// Renames the temporary file over the target.
     pub(super) fn commit(self) -> io::Result<()> {
         if !self.owns_path() {
-            return Err(io::Error::other("another process writes it, too"));
+            return Err(io::Error::other("another process is also writing it"));
         }
         match fs::rename(&self.path, &self.target) {
             // A bind-mounted file, common in containers, can only be overwritten in place.

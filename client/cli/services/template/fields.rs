@@ -46,11 +46,9 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
         },
         Value::Nil => Ok(Value::Nil),
         Value::String(_) if PAIR_FIELDS.contains(&name) => Err(format!(
-            ".{name}: this is a text; gets \"/dir/*\" gives keys with their values"
+            ".{name}: this is a string; gets \"/dir/*\" gives keys with their values"
         )),
-        Value::List(_) => Err(format!(
-            ".{name}: this is a list; {{{{range}}}} goes through what is in it"
-        )),
+        Value::List(_) => Err(format!(".{name}: this is a list; {{{{range}}}} iterates over it")),
         Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Float(_) | Value::String(_) | Value::Function(_) => {
             Err(format!(
                 ".{name}: a value of the type {} has no fields",

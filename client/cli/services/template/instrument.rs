@@ -95,7 +95,7 @@ impl<'a> Instrumenter<'a> {
             Node::Range(branch) | Node::With(branch) => Some(self.branch(branch, true)),
             Node::Template(call) => {
                 if !self.templates.contains(&call.name) {
-                    self.record_error(call.pos, || format!("there is no template {:?}", call.name.as_str()));
+                    self.record_error(call.pos, || format!("undefined template {:?}", call.name.as_str()));
                 }
                 if let Some(pipe) = &mut call.pipe {
                     self.pipe(pipe);
@@ -146,7 +146,7 @@ impl<'a> Instrumenter<'a> {
 
     fn variable(&mut self, pos: Pos, name: &SmolStr) {
         if !self.variables.contains(name) {
-            self.record_error(pos, || format!("there is no variable {name}: {name} := … makes one"));
+            self.record_error(pos, || format!("undefined variable {name}: {name} := … declares it"));
         }
     }
 
@@ -157,7 +157,7 @@ impl<'a> Instrumenter<'a> {
                     let pos = *pos;
                     self.record_error(pos, || {
                         let suffix = replacement_hint(name).map_or(String::new(), |hint| format!(": {hint}"));
-                        format!("there is no function {:?}{suffix}", name.as_str())
+                        format!("unknown function {:?}{suffix}", name.as_str())
                     });
                 }
             }

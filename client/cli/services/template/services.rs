@@ -70,11 +70,11 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
 fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a str, TemplateError> {
     let (name, health) = query.split_once('|').unwrap_or((query, "passing"));
     if let Some(other) = health.split(',').find(|state| !["passing", "warning"].contains(state)) {
-        let why = format!("{query:?}: only instances that work are registered: leave out {other:?}");
+        let why = format!("{query:?}: only healthy instances are registered: omit {other:?}");
         return Err(args.error(&why));
     }
     if let Some((name, datacenter)) = name.split_once('@') {
-        let why = format!("there are no data centres: write {name:?} without \"@{datacenter}\"");
+        let why = format!("datacenters are not supported: write {name:?} without \"@{datacenter}\"");
         return Err(args.error(&why));
     }
     Ok(name)
@@ -83,7 +83,7 @@ fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a st
 /// A service's endpoints, filtered by port if one was given.
 fn endpoints(store: &StoreReader, args: Arguments<'_>, prefix: &str, name: &str) -> Result<Vec<Value>, TemplateError> {
     if let Some(reason) = key_segment_error(name) {
-        return Err(args.error(&format!("{name:?} cannot be the name of a service: {reason}")));
+        return Err(args.error(&format!("{name:?} is not a valid service name: {reason}")));
     }
     let key = format!("{prefix}/{name}");
     let mut instances = documents(store, args, &format!("{prefix}/{INSTANCES_DIR}/{name}"))?;

@@ -121,13 +121,13 @@ mod tests {
             ),
             (
                 "\n{{if false}}{{getvv \"/x\"}}{{end}}",
-                "f line 2: there is no function \"getvv\"",
+                "f line 2: unknown function \"getvv\"",
             ),
             (
                 "\n{{with (index 1 2).x | nope}}{{end}}",
-                "f line 2: there is no function \"nope\"",
+                "f line 2: unknown function \"nope\"",
             ),
-            ("\n\n{{template \"y\"}}", "f line 3: there is no template \"y\""),
+            ("\n\n{{template \"y\"}}", "f line 3: undefined template \"y\""),
         ] {
             assert_eq!(render(text), expected, "{text}");
         }
@@ -145,21 +145,24 @@ mod tests {
                 "f line 2: .Valu has no value outside of {{range}} and {{with}}",
             ),
             ("{{if $.x}}{{end}}", "f line 1: .x has no value outside"),
-            ("{{if false}}\n{{$x}}{{end}}", "f line 2: there is no variable $x: "),
+            ("{{if false}}\n{{$x}}{{end}}", "f line 2: undefined variable $x: "),
             (
                 "{{if true}}{{$x := 1}}{{end}}{{$x}}",
-                "f line 1: there is no variable $x: ",
+                "f line 1: undefined variable $x: ",
             ),
-            ("{{$x = 1}}", "f line 1: there is no variable $x: "),
+            ("{{$x = 1}}", "f line 1: undefined variable $x: "),
             ("{{range 1}}\n{{index $ \"a\"}}{{end}}", "f line 2: "),
-            ("{{with \"a\"}}{{.Key}}{{end}}", "f line 1: .Key: this is a text; gets "),
+            (
+                "{{with \"a\"}}{{.Key}}{{end}}",
+                "f line 1: .Key: this is a string; gets ",
+            ),
             (
                 "{{with \"a\"}}{{.x}}{{end}}",
                 "f line 1: .x: a value of the type string has",
             ),
             (
                 "{{tree \"/x\"}}",
-                "f line 1: there is no function \"tree\": write gets \"/dir/*\"",
+                "f line 1: unknown function \"tree\": write gets \"/dir/*\"",
             ),
             (
                 "{{define \"x\"}}{{.a}}{{end}}{{template \"x\"}}",

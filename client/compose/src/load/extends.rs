@@ -48,7 +48,7 @@ impl Loader<'_> {
         let file = file.or_else(|| links.last().and_then(|(file, _)| file.clone()));
         let link = (file, target.to_owned());
         if links.contains(&link) {
-            return Err(extends.error(format!("{path}: {target} extends itself in a circle")));
+            return Err(extends.error(format!("{path}: {target} extends itself (circular reference)")));
         }
         if links.len() >= MAX_EXTENDS_DEPTH {
             return Err(extends.error(format!(

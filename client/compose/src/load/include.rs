@@ -64,7 +64,7 @@ impl Loader<'_> {
         };
         if include_stack.contains(&first) {
             let first = self.display_path(&first);
-            return Err(location.error(format!("include: {first} includes itself in a circle")));
+            return Err(location.error(format!("include: {first} includes itself (circular reference)")));
         }
         if include_stack.len() >= MAX_INCLUDE_DEPTH {
             return Err(location.error(format!(
@@ -97,7 +97,10 @@ impl Loader<'_> {
             };
             for (name, node) in entries {
                 if let Some(other) = section.get(&name).filter(|other| **other != node) {
-                    return Err(other.error(format!("{kind}.{name}: {} has it, too, and is included", node.location)));
+                    return Err(other.error(format!(
+                        "{kind}.{name}: {} is included and also defines it",
+                        node.location
+                    )));
                 }
                 section.insert(name, node);
             }

@@ -214,7 +214,7 @@ impl Plan {
         if !left.is_empty() {
             let names: Vec<&str> = left.into_iter().map(name_of).collect();
             plan.warnings.push(format!(
-                "these containers belong to services that are in no file: {}; --remove-orphans removes them",
+                "these containers belong to services that no file defines: {}; --remove-orphans removes them",
                 names.join(", ")
             ));
         }

@@ -171,7 +171,7 @@ impl UpPlanner<'_> {
             }
             if network.external {
                 return Err(ComposeError::Usage(format!(
-                    "the network {name:?} is external and is not there: make it with berth network create {name}"
+                    "the network {name:?} is external and does not exist: create it with berth network create {name}"
                 )));
             }
             let call = Call::CreateNetwork(Box::new(network.create.clone()));
@@ -192,14 +192,14 @@ impl UpPlanner<'_> {
             if let Some(known) = self.existing.volumes.iter().find(|known| known.name == *name) {
                 let options = known.options.clone().unwrap_or_default();
                 if !volume.external && !volume.create.driver_opts.is_empty() && options != volume.create.driver_opts {
-                    let note = format!("the volume {name} has other options than the files say, and is used as it is");
+                    let note = format!("the volume {name} does not match the options in the files, and is used as is");
                     self.plan.warnings.push(note);
                 }
                 continue;
             }
             if volume.external {
                 return Err(ComposeError::Usage(format!(
-                    "the volume {name:?} is external and is not there: make it with berth volume create {name}"
+                    "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
                 )));
             }
             let call = Call::CreateVolume(Box::new(volume.create.clone()));
@@ -227,7 +227,7 @@ impl UpPlanner<'_> {
         } else if !orphans.is_empty() {
             let names: Vec<&str> = orphans.into_iter().map(name_of).collect();
             self.plan.warnings.push(format!(
-                "these containers belong to services that are in no file: {}; --remove-orphans removes them",
+                "these containers belong to services that no file defines: {}; --remove-orphans removes them",
                 names.join(", ")
             ));
         }

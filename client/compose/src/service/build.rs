@@ -64,10 +64,10 @@ pub const SERVICE_CONTEXT_PREFIX: &str = "service:";
 
 /// Valid `build` keys that Berth does not support, with descriptions.
 const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
-    ("ssh", "keys of ssh (ssh)"),
+    ("ssh", "SSH keys (ssh)"),
     ("privileged", "privileged builds (privileged)"),
-    ("entitlements", "rights of commands (entitlements)"),
-    ("shm_size", "a size of /dev/shm (shm_size)"),
+    ("entitlements", "build privileges (entitlements)"),
+    ("shm_size", "the size of /dev/shm (shm_size)"),
     ("ulimits", "resource limits (ulimits)"),
     ("isolation", "Windows isolation (isolation)"),
     ("sbom", "SBOM attestations (sbom)"),
@@ -141,7 +141,7 @@ fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSe
             Some(Content::Text(text)) => BuildSecretSource::Here(text.clone()),
             Some(Content::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),
             None => {
-                let message = format!("{path}: there is no {source:?} under secrets: at the top");
+                let message = format!("{path}: there is no {source:?} in the top-level secrets");
                 return Err(item.error(message));
             }
         };

@@ -55,7 +55,7 @@ fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     };
     match found {
         Some(words) => Ok(Some(Words(words))),
-        None if node.as_text().is_some() => Err(fields.error(&node, key, "a quote is not closed")),
+        None if node.as_text().is_some() => Err(fields.error(&node, key, "unterminated quote")),
         None => Err(fields.error(&node, key, "expected a string or a list of strings")),
     }
 }
@@ -138,7 +138,7 @@ fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<Str
 /// Rejects `com.docker.compose.*` labels, which are used to identify projects.
 fn reject_reserved_labels(labels: &BTreeMap<String, String>, location: &SourceLocation, path: &str) -> Result<()> {
     match labels.keys().find(|name| name.starts_with("com.docker.compose.")) {
-        Some(name) => Err(location.error(format!("{path}.labels: {name}: these labels are compose's own"))),
+        Some(name) => Err(location.error(format!("{path}.labels: {name}: these labels are reserved for Compose"))),
         None => Ok(()),
     }
 }

@@ -31,11 +31,11 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
     if let Some(mut blkio) = fields.mapping("blkio_config")? {
         host.blkio_weight = blkio.number("weight")?.unwrap_or_default();
         blkio.reject_unsupported(&[
-            ("device_read_bps", "rates of block devices (device_read_bps)"),
-            ("device_write_bps", "rates of block devices (device_write_bps)"),
-            ("device_read_iops", "rates of block devices (device_read_iops)"),
-            ("device_write_iops", "rates of block devices (device_write_iops)"),
-            ("weight_device", "weights of block devices (weight_device)"),
+            ("device_read_bps", "block device rate limits (device_read_bps)"),
+            ("device_write_bps", "block device rate limits (device_write_bps)"),
+            ("device_read_iops", "block device rate limits (device_read_iops)"),
+            ("device_write_iops", "block device rate limits (device_write_iops)"),
+            ("weight_device", "block device weights (weight_device)"),
         ])?;
         blkio.finish();
     }
@@ -50,7 +50,7 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
     let replicas = fields.number("replicas")?;
     let modes = |text: &str| match text {
         "replicated" | "global" => Ok(()),
-        _ => Err("not supported: jobs of a cluster"),
+        _ => Err("not supported: Swarm jobs"),
     };
     fields.parsed("mode", modes)?;
     if let Some(mut resources) = fields.mapping("resources")? {
@@ -63,8 +63,8 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
         if let Some(mut reservations) = resources.mapping("reservations")? {
             host.memory_reservation = reservations.bytes("memory")?.unwrap_or(host.memory_reservation);
             reservations.reject_unsupported(&[
-                ("devices", "graphics processors and other devices (devices)"),
-                ("generic_resources", "resources of a cluster (generic_resources)"),
+                ("devices", "GPUs and other devices (devices)"),
+                ("generic_resources", "Swarm resources (generic_resources)"),
             ])?;
             reservations.warn_no_effect(&["cpus"]);
             reservations.finish();

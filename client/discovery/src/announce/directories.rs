@@ -74,7 +74,7 @@ async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
     };
     let result = store.delete(&directory, &empty).await;
     if let Err(error) = &result {
-        tracing::debug!(directory, %error, "the directory stays");
+        tracing::debug!(directory, %error, "the directory was not removed");
     }
     (directory, result.is_ok())
 }

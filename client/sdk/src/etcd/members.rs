@@ -24,7 +24,7 @@ pub enum MembersError {
         message: String,
     },
     /// No member responded.
-    #[error("no member of the store answered")]
+    #[error("no member of the store responded")]
     Unanswered(Failures),
 }
 

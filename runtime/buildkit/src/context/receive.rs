@@ -129,7 +129,7 @@ impl FileReceiver {
             (STAT, None) => self.is_complete = true,
             (STAT, Some(stat)) => {
                 if self.first_id as usize + self.waiting.len() >= MAX_ENTRIES as usize {
-                    let reason = format!("more than {MAX_ENTRIES} files: leave some out by .dockerignore");
+                    let reason = format!("more than {MAX_ENTRIES} files: exclude some with .dockerignore");
                     return Err(Status::new(Code::ResourceExhausted, reason));
                 }
                 self.waiting.push_back(Entry {

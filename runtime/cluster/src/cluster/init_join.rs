@@ -317,7 +317,7 @@ impl Cluster {
             return error;
         }
         ClusterError::unavailable(format!(
-            "{error}. If the cluster lists this host all the same: berth hosts rm {}",
+            "{error}. If the cluster still lists this host: berth hosts rm {}",
             own.name
         ))
     }

@@ -120,7 +120,7 @@ impl Cluster {
         if address == own.address {
             return Ok(());
         }
-        tracing::warn!(before = own.address, now = address, "this host has another address now");
+        tracing::warn!(before = own.address, now = address, "this host's address has changed");
         let own = joined.identity.update_config(|own| own.address.clone_from(&address))?;
         if own.is_member && !self.store_control.is_data_missing() {
             let role = StoreRole::Member(self.member_settings(&own, None));

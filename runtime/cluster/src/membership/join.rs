@@ -113,7 +113,7 @@ pub(crate) async fn send_join_request(
         )));
     }
     Err(ClusterError::unavailable(format!(
-        "no host of the cluster is reached from here ({}): open its port {DEFAULT_CLUSTER_PORT} for this \
+        "no host of the cluster is reachable from here ({}): open its port {DEFAULT_CLUSTER_PORT} for this \
          host, or name another address with --remote-addr. If that is not the host's address and port, the \
          token was cut short",
         failures.join("; ")

@@ -95,7 +95,7 @@ impl Router {
             |entry: &Container| entry.observed().is_some() && entry.name() == reference.trim_start_matches('/');
         if !view.containers.get(id).is_some_and(has_name) && view.containers.values().any(has_name) {
             return Err(ClusterError::Conflict(format!(
-                "the command went to the container {id}, but {reference} means another one now: repeat it for that one"
+                "the command went to the container {id}, but {reference} now refers to another one: repeat it for that one"
             )));
         }
         Ok(())

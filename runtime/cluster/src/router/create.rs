@@ -123,7 +123,7 @@ impl Router {
         let size = serde_json::to_vec(request).map_or(0, |text| text.len());
         if size > MAX_REQUEST_BYTES {
             let message = format!(
-                "the request has {size} bytes; the cluster's socket takes {MAX_REQUEST_BYTES}, a host's own more"
+                "the request has {size} bytes; the cluster socket accepts {MAX_REQUEST_BYTES}, a host's own more"
             );
             return Err(ClusterError::bad_request(message));
         }
@@ -167,7 +167,7 @@ impl Router {
             format!("it needs {} back", missing.join(" or "))
         };
         ClusterError::unavailable(format!(
-            "the cluster's store places no container now: {reason}. Containers run on, and the host's own socket works without it"
+            "the cluster's store cannot place containers now: {reason}. Containers keep running, and the host's own socket works without it"
         ))
     }
 

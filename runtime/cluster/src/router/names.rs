@@ -101,7 +101,7 @@ impl Router {
             // The claim has brought the view up to date.
             if self.find_container(reference).await?.1 != id {
                 return Err(ClusterError::Conflict(format!(
-                    "{reference} means another container now: repeat the command"
+                    "{reference} now refers to another container: repeat the command"
                 )));
             }
             self.check_name(name, Some(&id)).await?;

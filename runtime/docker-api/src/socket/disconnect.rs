@@ -12,7 +12,7 @@ use crate::http::ClientSocket;
 /// How often to check for a disconnect. An idle stream holds its permit at most this long after the client is gone.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Polls a socket for hangup. Over TCP a full close looks like a half-close until the client answers a
+/// Polls a socket for hangup. Over TCP a full close looks like a half-close until the client responds to a
 /// keepalive probe with a reset.
 #[derive(Debug)]
 pub(super) struct DisconnectWatch {

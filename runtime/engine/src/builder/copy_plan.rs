@@ -75,7 +75,7 @@ impl StageBuild<'_> {
             return Err(failed(format!("{url}: {reason}")));
         }
         if instruction.flag("checksum").is_some() && (!args.is_empty() || heredocs.is_some()) {
-            return Err(failed("--checksum is for files of other hosts only".to_owned()));
+            return Err(failed("--checksum requires a URL source".to_owned()));
         }
         let from = instruction.flag("from").filter(|from| !from.is_empty());
         let root = self.source_root(from, instruction).await?;

@@ -184,7 +184,7 @@ impl StageBuild<'_> {
             match flag.kind {
                 Kind::Tmpfs => {}
                 Kind::Ssh if flag.is_set(&["required"]) == Some(true) => {
-                    let reason = "--mount: type=ssh: builds here have no keys of their client";
+                    let reason = "--mount: type=ssh: SSH agent forwarding is not supported";
                     return Err(Failure::NoSuchThing(reason.to_owned()));
                 }
                 Kind::Ssh => {}

@@ -79,7 +79,7 @@ pub enum BuildFailure {
     #[error("{0}: {1}")]
     Ignore(String, #[source] IgnoreError),
     /// The Dockerfile requires an unsupported frontend.
-    #[error("# syntax={0}: only docker/dockerfile is understood here")]
+    #[error("# syntax={0}: only docker/dockerfile is supported")]
     Frontend(String),
     /// An image could not be copied from another host.
     #[error("{0}")]

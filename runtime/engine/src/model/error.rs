@@ -167,7 +167,7 @@ pub enum Failure {
     ContainerPaused { name: String },
     #[error("container {id} could not be paused or unpaused, see the log of the engine")]
     FreezeFailed { id: String },
-    #[error("tried to kill container {name}, but it does not end: {reason}")]
+    #[error("tried to kill container {name}, but it did not exit: {reason}")]
     Stuck { name: String, reason: String },
     #[error("removal of container {id} is already in progress")]
     BeingRemoved { id: String },

@@ -39,7 +39,7 @@ pub enum NetworkFailure {
         "container sharing network namespace with another container or host cannot be connected to any other network"
     )]
     Shared,
-    #[error("container is not running or is just being changed: try again")]
+    #[error("container is not running or is being modified: try again")]
     Busy,
     #[error("invalid {option}: {value:?}: {reason}")]
     Invalid {

@@ -1,10 +1,10 @@
 //! The event loop that owns all containers: handles inputs one at a time, writes records and starts actions.
 //!
 //! ```text
-//!   requests, ends of processes, results of actions ──► input ──► life cycle ──► effects
+//!   requests, process exits, action results ──────────► input ──► lifecycle ───► effects
 //!                                                                                  │
-//!        answers wait for the flush of the records ◄── records ◄───────────────────┤
-//!                            the input of the result ◄── action on a thread ◄──────┘
+//!         responses wait until records are flushed ◄── records ◄───────────────────┤
+//!                             result, as a new input ◄── action on a thread ◄──────┘
 //! ```
 //!
 //! Slow work runs elsewhere and reports back as an input, so no request waits for another container.

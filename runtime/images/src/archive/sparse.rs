@@ -12,7 +12,7 @@ const PART_LIMIT: usize = 100_000;
 /// Size of an offset and length pair in the old GNU sparse header.
 const PART_BYTES: usize = 24;
 
-const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("a sparse file whose parts do not fit");
+const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("invalid sparse file map");
 
 /// The layout of a sparse file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveEr
             .ok_or(BAD_RECORD);
     }
     let (Some(map), Some(length)) = (record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
-        return Err(ArchiveError::Header("a sparse file in a form that is not known"));
+        return Err(ArchiveError::Header("unknown sparse file format"));
     };
     let mut sparse = Sparse {
         length,

@@ -114,7 +114,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
     }
     // Only 64-bit ELF in native byte order can run here.
     if header[4] != 2 {
-        return Err(invalid("not an executable for 64 bits"));
+        return Err(invalid("not a 64-bit executable"));
     }
     let half = |at: usize| u16::from_ne_bytes([header[at], header[at + 1]]);
     let (start, entry_size, count) = (read_u64(&header, 32), half(54), half(56));
@@ -130,7 +130,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
         }
         let (offset, length) = (read_u64(&entry, 8), read_u64(&entry, 32));
         if length > LOADER_LIMIT {
-            return Err(invalid("an executable whose loader has too long a name"));
+            return Err(invalid("an executable whose loader path is too long"));
         }
         let mut path = vec![0; usize::try_from(length).unwrap_or_default()];
         file.read_exact_at(&mut path, offset)?;

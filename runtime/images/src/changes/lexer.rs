@@ -73,7 +73,7 @@ fn tokenize(
         }
     }
     if quote.is_some() {
-        return Err("a quote that does not end");
+        return Err("unterminated quote");
     }
     tokens.extend(token);
     Ok(tokens)
@@ -110,7 +110,7 @@ fn expand_variable(
         }
         return Ok(scope.value(name).unwrap_or_default().to_owned());
     };
-    let end = find_closing_brace(inner, scope.escape).ok_or("a brace that does not end")?;
+    let end = find_closing_brace(inner, scope.escape).ok_or("missing closing brace")?;
     let (expression, after) = (&inner[..end], &inner[end + 1..]);
     *rest = after.chars();
     let (name, operator) = expression.split_at(name_end(expression));
@@ -159,7 +159,7 @@ fn apply_modifier(
         Some('+') => value_or_none.map_or_else(|| Ok(String::new()), |_| word(&plain[1..])),
         Some('?') => value_or_none
             .map(ToOwned::to_owned)
-            .ok_or("a variable that has to be set is not"),
+            .ok_or("a required variable is not set"),
         Some(side @ ('#' | '%')) if !with_colon => {
             let longest = plain[1..].starts_with(side);
             let pattern = pattern(&plain[1 + usize::from(longest)..])?;
@@ -170,7 +170,7 @@ fn apply_modifier(
             let (old, new) = split_at_slash(&plain[1 + usize::from(all)..]).ok_or("a / is missing in ${}")?;
             Ok(replace_pattern(&value_or_empty(), &pattern(old)?, &word(new)?, all))
         }
-        _ => Err("what follows the name in ${} is not understood"),
+        _ => Err("unsupported modifier in ${}"),
     }
 }
 

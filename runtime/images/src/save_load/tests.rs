@@ -245,10 +245,10 @@ fn invalid_archive_leaves_no_files_behind() {
     }
     let hostile = RawTarBuilder::default().file("../../f", "x").finish();
     let cases = [
-        (whole[..whole.len() / 3].to_vec(), "ends within"),
+        (whole[..whole.len() / 3].to_vec(), "truncated entry"),
         (mixed.into_inner().unwrap(), "digest mismatch"),
         (layer, "berth import"),
-        (docker_save_archive(&[hostile], "app"), "leads out of the layer"),
+        (docker_save_archive(&[hostile], "app"), "escapes the layer"),
         (docker_save_archive(&[], "App"), "must be lowercase"),
     ];
     for (archive, wanted) in cases {

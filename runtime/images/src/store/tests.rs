@@ -106,7 +106,7 @@ fn failed_import_leaves_no_files_behind() {
     let store = ImageStore::open(temp_dir.path()).unwrap();
     let hostile = RawTarBuilder::default().file("fine", "x").file("../out", "x").finish();
     let error = store.import(hostile.as_slice(), Some("app"), &[], "").unwrap_err();
-    assert_eq!(error.to_string(), "archive: entry \"../out\" leads out of the layer");
+    assert_eq!(error.to_string(), "archive: entry \"../out\" escapes the layer");
     assert_eq!(error.kind(), ImageErrorKind::BadRequest);
     let error = store.import(&b""[..], None, &["bogus 1".to_owned()], "").unwrap_err();
     assert_eq!(error.to_string(), "bogus is not a valid change command");

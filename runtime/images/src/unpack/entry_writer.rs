@@ -422,7 +422,7 @@ impl EntryWriter {
     fn remove_existing(&self, name: &[u8]) -> Result<(), EntryError> {
         match unlinkat(self.current_dir(), name, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
-            Err(Errno::ISDIR) => Err(EntryError::Rejected("takes the place of a directory")),
+            Err(Errno::ISDIR) => Err(EntryError::Rejected("would replace a directory")),
             Err(errno) => Err(errno.into()),
         }
     }

@@ -274,7 +274,7 @@ fn creates_links_devices_and_fifos() {
 #[test]
 fn paths_cannot_escape_the_layer() {
     for path in ["../outside/new", "a/../../outside/new", "..", "a/.."] {
-        let message = format!("entry {path:?} leads out of the layer");
+        let message = format!("entry {path:?} escapes the layer");
         check(RawTarBuilder::default().file(path, "x"), Err(&message));
     }
     let sandbox = check(RawTarBuilder::default().file("/outside/./secret", "mine"), Ok(()));
@@ -347,13 +347,13 @@ fn symlinks_are_not_followed() {
             .directory("d")
             .file("d/x", "")
             .symlink("d", "../outside"),
-        Err("entry \"d\" takes the place of a directory"),
+        Err("entry \"d\" would replace a directory"),
     );
 }
 
 #[test]
 fn hard_links_cannot_escape_the_layer() {
-    let escapes = Err("entry \"hard\" leads out of the layer");
+    let escapes = Err("entry \"hard\" escapes the layer");
     let invalid_target = Err("entry \"hard\" links to a target that is not a file in the layer");
     check(RawTarBuilder::default().hard_link("hard", "../outside/secret"), escapes);
     check(
@@ -415,7 +415,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
     }
     check(
         RawTarBuilder::default().directory("d").file(".wh.d", ""),
-        Err("entry \".wh.d\" takes the place of a directory"),
+        Err("entry \".wh.d\" would replace a directory"),
     );
     check(
         RawTarBuilder::default().header(
@@ -462,7 +462,7 @@ fn only_allowed_xattrs_are_applied() {
 #[test]
 fn invalid_entry_sizes_are_rejected() {
     let header = |size: &str| RawTarBuilder::default().header(Header::new(b'0', "f", size));
-    let truncated = Err("cannot be read: it ends within an entry");
+    let truncated = Err("cannot be read: truncated entry");
     check(header("00000100000\0").content(b"short"), truncated);
     check(header("77777777777\0").content(b"short"), truncated);
     // Missing padding in the last block is accepted, since the content is complete.
@@ -503,7 +503,7 @@ fn invalid_entry_sizes_are_rejected() {
 
 #[test]
 fn ambiguous_headers_are_rejected() {
-    let disagree = Err("two extension records that disagree");
+    let disagree = Err("conflicting extension records");
     check(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", b"a"), ("path", b"b")])
@@ -542,19 +542,19 @@ fn ambiguous_headers_are_rejected() {
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", b"a\0b")])
             .file("f", ""),
-        Err("a zero byte in a name"),
+        Err("a NUL byte in a name"),
     );
     check(
         RawTarBuilder::default()
             .pax_records(b'x', &[("uid", b"4294967296")])
             .file("f", ""),
-        Err("a user or group number that does not fit"),
+        Err("UID or GID out of range"),
     );
     check(
         RawTarBuilder::default()
             .pax_records(b'x', &[("GNU.sparse.major", b"9")])
             .file("f", ""),
-        Err("a sparse file in a form that is not known"),
+        Err("unknown sparse file format"),
     );
     let long = "n".repeat(5000);
     check(
@@ -579,7 +579,7 @@ fn damaged_archives_are_rejected() {
     );
     assert_eq!(
         sandbox.unpack(b"#!/bin/sh\necho this is no archive\n").unwrap_err(),
-        "cannot be read: it ends within an entry"
+        "cannot be read: truncated entry"
     );
 }
 
@@ -668,7 +668,7 @@ fn sparse_files_stay_sparse() {
             .file("f", "12")
     };
     for map in ["0,1", "0,1,0,1", "9,2", "18446744073709551615,2"] {
-        check(hostile(map), Err("a sparse file whose parts do not fit"));
+        check(hostile(map), Err("invalid sparse file map"));
     }
     check(hostile("0,1,5,1"), Ok(()));
 }

@@ -65,7 +65,7 @@ fn parse_access(text: &str) -> Option<(bool, bool, bool)> {
 pub(super) fn rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
     let requested = host.device_cgroup_rules.as_deref().unwrap_or_default();
     if requested.len() > MAX_DEVICES {
-        return Err(PlanError::Limit("too many rules for devices: the limit is 128"));
+        return Err(PlanError::Limit("too many device rules: the limit is 128"));
     }
     let mut rules = Vec::new();
     for text in requested {

@@ -24,7 +24,7 @@ pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<
             .split_once([':', '='])
             .ok_or_else(|| invalid("the address is missing"))?;
         if !is_token(name) || name.contains('#') {
-            return Err(invalid("the name is empty or has a blank in it"));
+            return Err(invalid("the name is empty or contains whitespace"));
         }
         if address == HOST_GATEWAY {
             if network != Network::Bridge {
@@ -75,7 +75,7 @@ fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result
         Some(text) => Err(PlanError::Invalid {
             option,
             value: text.clone(),
-            reason: "not one word",
+            reason: "not a single token",
         }),
     }
 }

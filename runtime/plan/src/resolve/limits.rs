@@ -112,7 +112,7 @@ fn swap(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<
     }
     if !features.swap_limit {
         return Err(PlanError::Limit(
-            "MemorySwap cannot be set: the kernel does not count swap, or the cgroup is not mounted",
+            "MemorySwap cannot be set: the kernel has no swap accounting, or the cgroup is not mounted",
         ));
     }
     Ok(Some(total))
@@ -137,7 +137,7 @@ fn bytes(requested: i64) -> Result<Option<u64>, PlanError> {
     match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(bytes) => Ok(Some(bytes)),
-        Err(_) => Err(PlanError::Limit("a limit on memory can not be negative")),
+        Err(_) => Err(PlanError::Limit("a memory limit cannot be negative")),
     }
 }
 
@@ -283,7 +283,7 @@ fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
         value => u64::try_from(value).map_err(|_| PlanError::Invalid {
             option: "Ulimits",
             value: format!("{name}={value}"),
-            reason: "a limit is -1 for none, or not negative",
+            reason: "a limit must be non-negative, or -1 for unlimited",
         }),
     }
 }

@@ -121,7 +121,7 @@ fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, 
         return Err(PlanError::MountRoot);
     }
     if host_path.is_none() && SYSTEM_MOUNT_POINTS.iter().any(|system| path == Path::new(system)) {
-        return Err(invalid("the system itself is made of it"));
+        return Err(invalid("it is a system directory"));
     }
     if path == Path::new(PROC) && host_path == Some(Path::new(PROC)) {
         return Ok(path);
@@ -388,7 +388,7 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     }
     // `Subpath` is unsupported because a symlink in the volume could redirect it anywhere.
     if !options.subpath.is_empty() {
-        return Err(PlanError::Unsupported("a part of a volume (VolumeOptions.Subpath)"));
+        return Err(PlanError::Unsupported("a volume subpath (VolumeOptions.Subpath)"));
     }
     Ok(MountSource::Volume(VolumeMount {
         name: match mount.source.as_str() {

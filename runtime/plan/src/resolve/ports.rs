@@ -75,7 +75,7 @@ pub(super) fn resolve(
     let ranges = merge_into_ranges(published);
     if max_per_family(&ranges) > MAX_RESERVED_PORTS {
         return Err(PlanError::Limit(
-            "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host",
+            "too many published ports: the limit is 4096, and 131070 for ranges mapped to host ranges of the same size",
         ));
     }
     Ok(ranges)

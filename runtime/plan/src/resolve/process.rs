@@ -191,7 +191,7 @@ fn reject_nul(option: &'static str, text: &str) -> Result<(), PlanError> {
         return Err(PlanError::Invalid {
             option,
             value: text.to_owned(),
-            reason: "a zero byte is not allowed",
+            reason: "a NUL byte is not allowed",
         });
     }
     Ok(())

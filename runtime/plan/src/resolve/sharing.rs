@@ -174,7 +174,7 @@ pub(super) fn check_userns_conflicts(
         ),
         (
             with_host,
-            "cannot share the namespaces of a container with the users of the host when user namespaces are enabled",
+            "cannot share the namespaces of a container in the host's user namespace when user namespaces are enabled",
         ),
         (
             foreign,

@@ -56,7 +56,7 @@ fn options_unsupported_by_the_host_are_rejected() {
         ),
         (
             r#"{"HostConfig":{"Memory":10000000,"MemorySwap":20000000}}"#,
-            "MemorySwap cannot be set: the kernel does not count swap, or the cgroup is not mounted",
+            "MemorySwap cannot be set: the kernel has no swap accounting, or the cgroup is not mounted",
         ),
         (
             r#"{"HostConfig":{"CpuShares":5}}"#,
@@ -221,7 +221,7 @@ fn mount_host_and_port_counts_are_limited() {
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
     assert_eq!(
         error(ports, &features),
-        "too many published ports: the limit is 4096, and 131070 for ranges that have as many ports of the host"
+        "too many published ports: the limit is 4096, and 131070 for ranges mapped to host ranges of the same size"
     );
 }
 

@@ -70,7 +70,7 @@ fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
         Some(kind) if !kinds.contains(&kind.as_str()) => Err(PlanError::Invalid {
             option: "Healthcheck.Test",
             value: kind.clone(),
-            reason: "the first word is NONE, CMD or CMD-SHELL",
+            reason: "the first element must be NONE, CMD or CMD-SHELL",
         }),
         Some(_) | None => Ok(()),
     }
@@ -112,14 +112,14 @@ fn container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
     // Other network options are validated by the engine's network code.
     vec![(
         config.network_disabled && !config.mac_address.is_empty(),
-        "a hardware address without a network (MacAddress)",
+        "a MAC address without a network (MacAddress)",
     )]
 }
 
 fn privileges(host: &HostConfig) -> Vec<(bool, &'static str)> {
     vec![(
         is_non_empty(host.device_requests.as_ref()),
-        "asking for devices (DeviceRequests)",
+        "device requests (DeviceRequests)",
     )]
 }
 
@@ -144,11 +144,11 @@ fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static 
     vec![
         (
             is_non_empty(host.blkio_weight_device.as_ref()),
-            "weights of block devices (BlkioWeightDevice)",
+            "block device weights (BlkioWeightDevice)",
         ),
         (
             throttled.iter().any(|list| is_non_empty(list.as_ref())),
-            "rates of block devices (BlkioDevice...)",
+            "block device rate limits (BlkioDevice...)",
         ),
         (
             host.cpu_realtime_period != 0,
@@ -159,7 +159,7 @@ fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static 
             "real-time scheduling (CpuRealtimeRuntime)",
         ),
         (host.kernel_memory_tcp != 0, "a limit on TCP memory (KernelMemoryTCP)"),
-        (windows, "a limit of Windows (CpuCount, CpuPercent, IOMaximum...)"),
+        (windows, "a Windows-only limit (CpuCount, CpuPercent, IOMaximum...)"),
         (v2 && swappiness, "swappiness on cgroup v2 (MemorySwappiness)"),
         (
             v2 && host.oom_kill_disable == Some(true),

@@ -17,7 +17,7 @@ pub enum DiskError {
         path: PathBuf,
     },
     /// Written by another version of this program.
-    #[error("{} has format version {found}, this program knows {known}", path.display())]
+    #[error("{} has format version {found}, this program supports {known}", path.display())]
     Version {
         /// The file.
         path: PathBuf,
@@ -89,7 +89,7 @@ pub enum DiskError {
         limit: usize,
     },
     /// The new entries are not contiguous with the log.
-    #[error("log entry {found} does not follow on entry {after}")]
+    #[error("log entry {found} does not follow entry {after}")]
     Gap {
         /// The log's last index.
         after: u64,

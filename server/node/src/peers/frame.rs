@@ -269,7 +269,7 @@ pub(crate) struct Accept {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum RejectReason {
-    #[error("no version of the protocol is spoken by both")]
+    #[error("no common protocol version")]
     Version,
     #[error("it belongs to another cluster (another --initial-cluster or --initial-cluster-token)")]
     Cluster,

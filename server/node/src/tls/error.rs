@@ -74,7 +74,7 @@ pub enum TlsError {
         flag: &'static str,
     },
     /// No enabled cipher suite is compatible with the certificate's key.
-    #[error("{suites}: none of them goes with the key of {flag}")]
+    #[error("{suites}: none of them is compatible with the key of {flag}")]
     NoSuiteForKey {
         /// The cipher suites flag.
         suites: &'static str,

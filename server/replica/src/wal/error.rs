@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// Written by another version of this program.
-    #[error("{} has format version {found}, this program knows {supported}", path.display())]
+    #[error("{} has format version {found}, this program supports {supported}", path.display())]
     Version {
         /// The file.
         path: PathBuf,
@@ -46,7 +46,7 @@ pub enum WalError {
         limit: usize,
     },
     /// The entries to append are not contiguous with the log.
-    #[error("log entry {found} does not follow on entry {after}")]
+    #[error("log entry {found} does not follow entry {after}")]
     Gap {
         /// The last entry of the log.
         after: u64,

@@ -83,17 +83,17 @@ fn missing_interpreter(header: &[u8]) -> Option<String> {
         let program = String::from_utf8_lossy(program);
         return Some(if program.ends_with('\r') {
             format!(
-                "its first line asks for {program:?}, because it has Windows (CRLF) line endings: convert them to LF"
+                "its shebang line requires {program:?}, because it has Windows (CRLF) line endings: convert them to LF"
             )
         } else {
-            format!("its first line asks for {program:?}, which is not there")
+            format!("its shebang line requires {program:?}, which does not exist")
         });
     }
     let texts = header.strip_prefix(b"\x7fELF")?.split(|byte| *byte == 0);
     let mut loaders = texts.filter(|text| text.starts_with(b"/") && text.windows(4).any(|part| part == b"/ld-"));
     let loader = String::from_utf8_lossy(loaders.next()?);
     Some(format!(
-        "it asks for the loader {loader:?}, which is not there: it was built for another distribution than the image's"
+        "it requires the loader {loader:?}, which does not exist: it was built for a different distribution than the image's"
     ))
 }
 
@@ -106,13 +106,13 @@ mod tests {
         for (header, expected) in [
             (
                 &b"#!/bin/sh\r\necho\r\n"[..],
-                Some(r#"asks for "/bin/sh\r", because it has Windows (CRLF) line endings"#),
+                Some(r#"requires "/bin/sh\r", because it has Windows (CRLF) line endings"#),
             ),
             (
                 b"#! /bin/bash -e\n",
-                Some(r#"asks for "/bin/bash", which is not there"#),
+                Some(r#"requires "/bin/bash", which does not exist"#),
             ),
-            (b"#!/bin/sh", Some(r#"asks for "/bin/sh", which is not there"#)),
+            (b"#!/bin/sh", Some(r#"requires "/bin/sh", which does not exist"#)),
             (
                 b"\x7fELF\x02\0\0/lib64/ld-linux-x86-64.so.2\0",
                 Some(r#"the loader "/lib64/ld-linux-x86-64.so.2""#),

@@ -212,7 +212,7 @@ impl Forwarder {
                 tracing::warn!(
                     container = self.id,
                     length,
-                    "a line is too long for the log service and is left out"
+                    "a line is too long for the log service and was dropped"
                 );
                 true
             }

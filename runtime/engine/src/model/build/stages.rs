@@ -149,7 +149,7 @@ fn parse_from(
     };
     if let Some(name) = name.as_ref().filter(|name| !is_valid_name(name)) {
         return Err(format!(
-            "invalid name for build stage: {name:?}: a letter comes first, then letters, digits, - _ and ."
+            "invalid name for build stage: {name:?}: it must start with a letter, followed by letters, digits, - _ and ."
         ));
     }
     if let Some((flag, _)) = instruction.flags.iter().find(|(flag, _)| flag != "platform") {
@@ -283,7 +283,7 @@ mod tests {
             (
                 "FROM a AS 1st",
                 "",
-                "Dockerfile:1: FROM: invalid name for build stage: \"1st\": a letter comes first, then letters, digits, - _ and .",
+                "Dockerfile:1: FROM: invalid name for build stage: \"1st\": it must start with a letter, followed by letters, digits, - _ and .",
             ),
         ] {
             assert_eq!(stages(text, target).expect_err(text).to_string(), error);

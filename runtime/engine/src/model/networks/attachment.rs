@@ -154,7 +154,7 @@ fn aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure> {
         Some(alias) => Err(NetworkFailure::Invalid {
             option: "alias",
             value: alias.clone(),
-            reason: "not a name of at most 253 letters",
+            reason: "not a name of at most 253 characters",
         }),
         None => Ok(requested.to_vec()),
     }

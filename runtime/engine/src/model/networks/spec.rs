@@ -102,7 +102,7 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
         return Err(NetworkFailure::NoDriver(driver.clone()).into());
     }
     if request.scope != "local" && !request.scope.is_empty() {
-        return Err(invalid("scope", &request.scope, "only local networks are made").into());
+        return Err(invalid("scope", &request.scope, "only local networks are supported").into());
     }
     let from = request
         .config_from
@@ -112,7 +112,7 @@ fn check(request: &NetworkCreate) -> Result<(), Failure> {
         (request.ingress, "an ingress network"),
         (
             request.config_only || from,
-            "a network of settings for others (ConfigOnly, ConfigFrom)",
+            "a config-only network (ConfigOnly, ConfigFrom)",
         ),
         (
             request.enable_ipv4 == Some(false),
@@ -162,7 +162,7 @@ impl Options {
                     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
                     let fits = (1..=super::MAX_INTERFACE_NAME_LEN).contains(&value.len()) && value.bytes().all(plain);
                     if !fits || value == "." || value == ".." {
-                        return Err(invalid("not a name of an interface").into());
+                        return Err(invalid("not a valid interface name").into());
                     }
                     options.name = Some(value.clone());
                 }
@@ -209,7 +209,7 @@ fn parse_cidr<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<
     });
     parts.ok_or_else(|| match option {
         "subnet" => NetworkFailure::Subnet(text.to_owned()),
-        _ => invalid(option, text, "not an address with the length of its prefix"),
+        _ => invalid(option, text, "not in CIDR notation"),
     })
 }
 
@@ -234,7 +234,7 @@ fn ipv4(
             return Err(invalid(
                 "subnet",
                 &config.subnet,
-                "the length of the prefix is from 8 to 30",
+                "the prefix length must be from 8 to 30",
             ));
         }
         let host_bits = u32::MAX >> length;
@@ -242,11 +242,7 @@ fn ipv4(
     };
     let (first, length) = network.subnet;
     if first.is_loopback() || first.is_multicast() || first.is_unspecified() || first.is_link_local() {
-        return Err(invalid(
-            "subnet",
-            &config.subnet,
-            "not a subnet that containers can have",
-        ));
+        return Err(invalid("subnet", &config.subnet, "not a usable subnet for containers"));
     }
     let on_host = |used: &(Ipv4Addr, u8)| berth_plan::ipam::overlap(*used, network.subnet);
     if networks.overlaps(network.subnet) || spec.used.iter().any(on_host) {
@@ -308,13 +304,13 @@ fn ipv6(
         return Err(invalid(
             "subnet",
             &config.subnet,
-            "the length of an IPv6 prefix is from 16 to 112",
+            "the IPv6 prefix length must be from 16 to 112",
         )
         .into());
     }
     let subnet = masked6(address, length);
     if subnet.is_loopback() || subnet.is_multicast() || subnet.is_unspecified() {
-        return Err(invalid("subnet", &config.subnet, "not a subnet that containers can have").into());
+        return Err(invalid("subnet", &config.subnet, "not a usable subnet for containers").into());
     }
     if networks.overlaps6((subnet, length)) {
         return Err(NetworkFailure::Overlap.into());

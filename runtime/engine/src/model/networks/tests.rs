@@ -73,7 +73,7 @@ fn create_requests_are_validated() {
     );
     check(
         &subnet(r#"{"Subnet":"127.1.2.0/24"}"#),
-        "invalid subnet: \"127.1.2.0/24\": not a subnet that containers can have",
+        "invalid subnet: \"127.1.2.0/24\": not a usable subnet for containers",
     );
     check(
         &subnet(r#"{"Gateway":"10.1.2.1"}"#),
@@ -188,7 +188,7 @@ fn invalid_endpoint_settings_are_rejected() {
     );
     assert_eq!(
         error_of(r#"{"Aliases":["a b"]}"#),
-        "invalid alias: \"a b\": not a name of at most 253 letters"
+        "invalid alias: \"a b\": not a name of at most 253 characters"
     );
     assert_eq!(
         error_of(r#"{"Links":["db:a b"]}"#),

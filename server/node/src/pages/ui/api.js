@@ -62,7 +62,7 @@ export function encoded(key) {
     try {
       return encodeURIComponent(part).replace(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`);
     } catch {
-      throw new RequestError('the key has a sign that cannot be sent');
+      throw new RequestError('the key has a character that cannot be sent');
     }
   };
   return parts(key)
@@ -100,7 +100,7 @@ export async function send(path, { method = 'GET', body, signal } = {}) {
   } catch (error) {
     if (error.name === 'AbortError') throw error;
     throw new RequestError(
-      method === 'GET' ? 'the store does not answer' : 'no answer: it may or may not have been done',
+      method === 'GET' ? 'the store does not respond' : 'no response: the change may or may not have been applied',
     );
   }
   if (response.ok) return response;
@@ -116,8 +116,8 @@ function parseError(status, text) {
   }
   const description = [parsed.message, parsed.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
   if (status === 401) return new RequestError('not permitted', status, parsed.errorCode);
-  if (status === 501) return new RequestError('this gateway lets only reads through', status);
-  return new RequestError(description || `the answer was ${status}`, status, parsed.errorCode, parsed.index);
+  if (status === 501) return new RequestError('this gateway is read-only', status);
+  return new RequestError(description || `HTTP status ${status}`, status, parsed.errorCode, parsed.index);
 }
 
 /** Fetches JSON from a path under `/v2/`. */

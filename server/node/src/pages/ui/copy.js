@@ -12,7 +12,7 @@ export function copyButton(text, label = 'Copy') {
     event.stopPropagation();
     const done = await copy(typeof text === 'function' ? text() : text);
     button.replaceChildren(icon(done ? 'done' : 'close'));
-    button.title = done ? 'Copied' : 'The browser does not let this page copy';
+    button.title = done ? 'Copied' : 'The browser denied clipboard access';
     setTimeout(() => {
       button.replaceChildren(icon('copy'));
       button.title = label;

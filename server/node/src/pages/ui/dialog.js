@@ -67,7 +67,7 @@ export function login(done) {
     el(
       'p',
       { class: 'dim' },
-      'A user of the store. The password stays in this page until it is closed or loaded anew.',
+      'A user of the store. The password stays in this page until it is closed or reloaded.',
     ),
     name,
     password,
@@ -90,7 +90,7 @@ export function login(done) {
 
 /** Signs in if the user may read the directory; otherwise returns an error message. */
 async function attempt(name, password, directory) {
-  if (name.includes(':')) return 'the name of a user has no colon';
+  if (name.includes(':')) return 'a user name cannot contain a colon';
   const undo = signIn(name, password);
   try {
     await read(directory, { directory: true });
@@ -98,6 +98,6 @@ async function attempt(name, password, directory) {
   } catch (error) {
     undo();
     if (!error.isUnauthorized) return error.message;
-    return `wrong user or password, or no right to read ${directory || '/'}`;
+    return `wrong user or password, or no permission to read ${directory || '/'}`;
   }
 }

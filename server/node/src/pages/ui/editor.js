@@ -124,8 +124,8 @@ export class Editor {
           'p',
           {},
           theirs
-            ? 'Somebody else changed this key. Nothing was written over.'
-            : 'This key is gone: it was deleted, or its time ended.',
+            ? 'Another client changed this key. Nothing was overwritten.'
+            : 'This key is gone: it was deleted or has expired.',
         ),
         theirs &&
           !theirs.dir &&
@@ -136,7 +136,7 @@ export class Editor {
             value.length > CONFLICT_PREVIEW_LENGTH && ' …',
           ),
         theirs && button('Take theirs', () => this.setNode(theirs)),
-        !theirs?.dir && button(theirs ? 'Write mine over it' : 'Write it anew', overwrite, 'danger'),
+        !theirs?.dir && button(theirs ? 'Overwrite' : 'Recreate', overwrite, 'danger'),
       ),
     );
   }

@@ -12,9 +12,9 @@ export const noServices = () =>
     'div',
     { class: 'empty' },
     el('h2', {}, 'No service yet'),
-    el('p', {}, 'Each container with a port is one, for as long as it runs. Beside ', el('code', {}, 'berth dev'), ':'),
+    el('p', {}, 'Every running container with a port is a service. With ', el('code', {}, 'berth dev'), ':'),
     command('docker run -d --name web -p 8000:80 busybox httpd -f -p 80'),
-    el('p', {}, 'An engine by itself registers its containers in the store that it is told:'),
+    el('p', {}, 'A standalone engine registers its containers in the store given by --store:'),
     command(`berth engine --store ${STORE}`),
     el('p', {}, 'Or write the key of a service yourself:'),
     command(`curl -X PUT ${address(`${PREFIX}/web/80-tcp`)} -d value=10.0.0.2:80`),
@@ -27,5 +27,5 @@ export const noKeys = (make) =>
     el('h2', {}, 'No key here'),
     el('p', {}, 'Write the first one:'),
     command(`curl -X PUT ${address('/message')} -d value=Hello`),
-    el('p', {}, 'or ', el('button', { type: 'button', onclick: make }, 'make one here')),
+    el('p', {}, 'or ', el('button', { type: 'button', onclick: make }, 'create one here')),
   );

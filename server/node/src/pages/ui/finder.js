@@ -21,7 +21,7 @@ export class Finder {
   constructor() {
     this.summary = el('p', { class: 'notice', role: 'status' });
     this.list = el('div', { class: 'found' });
-    this.element = el('section', { hidden: true, 'aria-label': 'Found keys' }, this.summary, this.list);
+    this.element = el('section', { hidden: true, 'aria-label': 'Search results' }, this.summary, this.list);
     this.text = '';
   }
 
@@ -57,7 +57,7 @@ export class Finder {
   }
 
   show({ found, read: seen, failed }, isRunning, isTruncated) {
-    const end = isRunning ? ' …' : isTruncated ? '; there may be more: look in a directory of its own' : '';
+    const end = isRunning ? ' …' : isTruncated ? '; there may be more: search within a subdirectory' : '';
     const failures = failed ? `, ${failed} could not be read` : '';
     this.summary.textContent = `${pluralize(found.length, 'key')} found in ${seen} directories${failures}${end}`;
     sync(this.list, found.slice(0, MAX_RESULTS), {

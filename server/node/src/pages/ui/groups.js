@@ -44,7 +44,7 @@ export class Groups {
       key: ({ title }) => title,
       fingerprint: () => '',
       make: ({ title }) => {
-        const heading = el('h2', {}, title ? untrusted(title) : 'Host not told');
+        const heading = el('h2', {}, title ? untrusted(title) : 'Unknown host');
         return el('article', { class: 'group' }, el('header', {}, heading, el('span', {})), el('div', {}));
       },
     });
@@ -67,7 +67,7 @@ export class Groups {
     if (error) return [errorNotice(`${PREFIX} cannot be read`, error)];
     if (!ready) return [el('p', { class: 'notice' }, 'reading …')];
     if (!all) return [this.empty()];
-    return found ? [] : [el('p', { class: 'notice' }, 'Nothing here has ', untrusted(search.trim(), 'mono'), '.')];
+    return found ? [] : [el('p', { class: 'notice' }, 'No matches for ', untrusted(search.trim(), 'mono'), '.')];
   }
 
   /** Renders a group's header and rows. */

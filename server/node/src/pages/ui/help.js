@@ -4,13 +4,13 @@ import { el } from './dom.js';
 import { show } from './dialog.js';
 
 const KEYS = [
-  ['/', 'search in what is shown; in the keys, names and values'],
-  ['Esc', 'end the search, close what is open'],
+  ['/', 'search the current view; under Keys, both names and values'],
+  ['Esc', 'clear the search, close the panel or dialog'],
   ['1 … 4', 'services, keys, hosts, members'],
-  ['↑ ↓ ← →', 'walk through the tree, open and close directories'],
+  ['↑ ↓ ← →', 'navigate the tree, open and close directories'],
   ['a letter', 'the next name in the tree that begins with it'],
-  ['Enter', 'open a key or a line'],
-  ['Ctrl+S', 'save what was typed'],
+  ['Enter', 'open a key or a row'],
+  ['Ctrl+S', 'save changes'],
   ['?', 'this list'],
 ];
 

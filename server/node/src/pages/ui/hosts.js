@@ -55,8 +55,8 @@ export class Hosts {
     const isReady = silent === null;
     const state = isReady ? 'ready' : `silent for ${duration(silent)}`;
     const summary = [
-      `${count(running)} of ${count(list.length)} containers run`,
-      `load ${load.toFixed(2)} on ${count(host.cpus)} processors`,
+      `${count(running)} of ${count(list.length)} containers running`,
+      `load ${load.toFixed(2)} on ${count(host.cpus)} CPUs`,
       `${bytes(free)} of ${bytes(host.memory)} free`,
       `berth ${host.version}`,
     ];
@@ -100,7 +100,7 @@ export class Hosts {
       log.textContent = 'reading …';
       try {
         const response = await send(`../berth/hosts/${host.id}/logs/${item.id}`);
-        log.textContent = (await response.text()) || 'It has said nothing.';
+        log.textContent = (await response.text()) || 'No log output.';
       } catch (error) {
         log.textContent = error.message;
       }

@@ -80,10 +80,10 @@ function commands({ engine, id, image, name, host }) {
   return el(
     'section',
     {},
-    el('h4', {}, 'Ask its engine, ', host ? ['on ', untrusted(host)] : 'on its host'),
+    el('h4', {}, 'Query its engine, ', host ? ['on ', untrusted(host)] : 'on its host'),
     engine && id && el('p', {}, logLink({ engine, id })),
     lines.slice(0, 3).map(command),
-    lines[3] && [el('h4', {}, 'From elsewhere, if it listens there'), command(lines[3])],
+    lines[3] && [el('h4', {}, 'Remotely, if the engine listens on TCP'), command(lines[3])],
   );
 }
 
@@ -108,7 +108,7 @@ function changes({ plain, service }) {
           untrusted(change?.reason ?? '', 'dim'),
         ),
       );
-    section.append(el('h4', {}, 'Last changes of the service'), el('ul', { class: 'changes' }, lines));
+    section.append(el('h4', {}, 'Recent service changes'), el('ul', { class: 'changes' }, lines));
   };
   // Omit this section if the user lacks permission or the engine is too old.
   fill().catch(() => section.remove());

@@ -9,8 +9,8 @@ export class TtlField {
       type: 'number',
       min: '1',
       step: '1',
-      placeholder: 'for ever',
-      'aria-label': 'Seconds to live',
+      placeholder: 'no expiry',
+      'aria-label': 'TTL in seconds',
       oninput: onInput,
     });
     this.left = el('span', { class: 'dim' });
@@ -38,7 +38,7 @@ export class TtlField {
 
   /** Updates the countdown. */
   tick() {
-    this.left.textContent = this.end === null ? '' : `, ends in ${duration(this.remaining)}`;
+    this.left.textContent = this.end === null ? '' : `, expires in ${duration(this.remaining)}`;
   }
 
   get isChanged() {
@@ -48,7 +48,7 @@ export class TtlField {
   /** The TTL to write, in seconds; undefined means no expiry. */
   get() {
     if (!this.isChanged) return this.remaining;
-    if (!this.input.validity.valid) throw new Error('the time to live is a whole number of seconds');
+    if (!this.input.validity.valid) throw new Error('the time to live must be a whole number of seconds');
     return this.input.value === '' ? undefined : this.input.value;
   }
 }

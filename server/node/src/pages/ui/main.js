@@ -44,7 +44,7 @@ const views = {
   keys: new Keys(tree, (key, index) => streams.set(new Map([...wanted, [key, index]]))),
   hosts: new Hosts(
     new Groups(catalog, {
-      title: 'Hosts of services',
+      title: 'Services by host',
       by: (instance) => instance.host,
       extra: (instance) => untrusted(instance.service),
       empty: noServices,

@@ -83,7 +83,7 @@ export class Members {
         name: 'This address',
         role: 'gateway',
         clientURLs: [window.location.origin],
-        statusText: `No member announces it: a gateway or a proxy, or another name of ${own?.name ?? 'a member'}.`,
+        statusText: `No member advertises it: a gateway or a proxy, or another name of ${own?.name ?? 'a member'}.`,
       });
     const key = ({ id }) => id;
     sync(this.list, rows, { key, fingerprint: JSON.stringify, make: (row) => this.member(row) });
@@ -94,21 +94,21 @@ export class Members {
   hint(leader, own) {
     if (!leader) {
       return [
-        errorNotice('Nobody leads: keys can be read, and not written, until a majority of the members is there.'),
+        errorNotice('No leader: keys can be read but not written until a majority of the members is available.'),
       ];
     }
     const link = leader.id !== own?.id && pageUrl(leader.clientURLs?.[0]);
     if (!link) return [];
     const page = el('a', { href: `${link}#/members`, rel: 'noreferrer' }, untrusted(leader.name));
-    return [el('p', { class: 'notice' }, 'How each follower answers is known to the leader: see ', page, '.')];
+    return [el('p', { class: 'notice' }, 'Only the leader reports follower latency: see ', page, '.')];
   }
 
   /** A follower's status text and whether it is failing. Only the leader has these statistics. */
   followerStatus(id, followers) {
     const { counts, latency } = followers[id] ?? {};
     if (!counts) return ['', false];
-    if (counts.fail > (this.before?.[id]?.counts.fail ?? counts.fail)) return ['does not answer the leader', true];
-    return [counts.success ? `answers in ${latency.current.toFixed(1)} ms` : '', false];
+    if (counts.fail > (this.before?.[id]?.counts.fail ?? counts.fail)) return ['does not respond to the leader', true];
+    return [counts.success ? `responds in ${latency.current.toFixed(1)} ms` : '', false];
   }
 
   member({ id, name, role, isOwn, statusText, bad, clientURLs, peerURLs }) {
@@ -129,7 +129,7 @@ export class Members {
         {},
         untrusted(name || 'not started yet'),
         el('span', { class: `badge ${role === 'leader' ? 'good' : 'dim'}` }, role),
-        isOwn && el('span', { class: 'dim' }, 'answers this page'),
+        isOwn && el('span', { class: 'dim' }, 'serves this page'),
       ),
       el('p', { class: bad ? 'bad' : 'dim' }, statusText),
       el('div', { class: 'places' }, (clientURLs ?? []).map(addressLabel)),
@@ -140,7 +140,7 @@ export class Members {
   store(store, own) {
     const writes = ['sets', 'create', 'update', 'delete', 'compareAndSwap', 'compareAndDelete'];
     const metrics = [
-      [`${own?.name ?? 'It'} runs for`, duration((Date.now() - Date.parse(own?.startTime)) / 1000 || 0)],
+      [`${own?.name ?? 'Member'} uptime`, duration((Date.now() - Date.parse(own?.startTime)) / 1000 || 0)],
       ['Reads', count(store.getsSuccess)],
       ['Writes', count(writes.reduce((sum, name) => sum + (store[`${name}Success`] ?? 0), 0))],
       ['Expired', count(store.expireCount)],

@@ -28,7 +28,7 @@ export function newKey(directory, onCreated) {
     ttlField.element,
     el('label', { class: 'check' }, isDirectory, ' a directory'),
     errorNotice,
-    el('footer', {}, el('button', { type: 'submit', class: 'first' }, 'Make it')),
+    el('footer', {}, el('button', { type: 'submit', class: 'first' }, 'Create')),
   );
   form.addEventListener('submit', async (event) => {
     event.preventDefault();
@@ -42,9 +42,9 @@ export function newKey(directory, onCreated) {
     } catch (error) {
       const reason =
         error.code === EXISTS
-          ? ['there is already ', el('a', { href: linkTo(key) }, untrusted(key, 'mono'))]
+          ? ['already exists: ', el('a', { href: linkTo(key) }, untrusted(key, 'mono'))]
           : [error.message];
-      errorNotice.replaceChildren('Not made: ', ...reason);
+      errorNotice.replaceChildren('Not created: ', ...reason);
       name.focus();
     }
   });

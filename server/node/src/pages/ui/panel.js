@@ -52,7 +52,7 @@ export class Panel {
       goTo(linkTo(next));
     };
     if (this.isChanged)
-      confirmAction('Throw away what you typed?', untrusted(this.key ?? 'a new key', 'mono'), 'Throw away', go);
+      confirmAction('Discard your changes?', untrusted(this.key ?? 'a new key', 'mono'), 'Discard', go);
     else go();
   }
 
@@ -87,7 +87,7 @@ export class Panel {
       el(
         'details',
         {},
-        el('summary', {}, icon('chevron'), 'By curl'),
+        el('summary', {}, icon('chevron'), 'With curl'),
         command(`curl ${address(node.key)}`),
         command(`curl '${address(node.key)}?wait=true'`),
       ),
@@ -98,7 +98,7 @@ export class Panel {
   directory(node) {
     const { key = '', ttl } = node;
     return [
-      el('p', { class: 'dim facts-line' }, 'Directory', ttl !== undefined && `, ends in ${duration(ttl)}`),
+      el('p', { class: 'dim facts-line' }, 'Directory', ttl !== undefined && `, expires in ${duration(ttl)}`),
       el('footer', {}, this.make(key), key && button('Delete …', () => this.confirmDeleteDirectory(key), 'danger')),
     ];
   }
@@ -127,7 +127,7 @@ export class Panel {
         await ifUnchanged(node, ({ modifiedIndex }) => remove(node.key, { prevIndex: modifiedIndex }));
       } catch (error) {
         if (error.node === undefined) throw error;
-        throw new Error('somebody else changed it: look at it again first');
+        throw new Error('another client changed it: review it first');
       }
       this.close();
       goTo(linkTo(''));
@@ -141,7 +141,7 @@ export class Panel {
     const inside = node?.nodes?.length ?? 0;
     const details = [
       untrusted(key, 'mono'),
-      inside > 0 && el('p', {}, `Everything in it goes, too: ${inside} directly, and what is below.`),
+      inside > 0 && el('p', {}, `This also deletes its contents: ${inside} and everything below.`),
     ];
     let all = inside > 0;
     const action = async () => {
@@ -150,7 +150,7 @@ export class Panel {
       } catch (error) {
         if (all || error.code !== NOT_EMPTY) throw error;
         all = true;
-        throw new Error('it has keys that are hidden or new: if you go on, they go, too');
+        throw new Error('it contains hidden or new keys: continuing deletes them too');
       }
       this.close();
       goTo(linkTo(''));

@@ -48,9 +48,9 @@ export class ValueField {
     this.area.value = isLong ? '' : text;
     this.area.rows = Math.min(24, Math.max(4, lines + 1));
     this.initialText = this.area.value;
-    const lossy = text.includes('\ufffd') && 'Some bytes are no text and show as \ufffd: a change would lose them. ';
+    const lossy = text.includes('\ufffd') && 'Some bytes are not valid UTF-8 and show as \ufffd: a change would lose them. ';
     const mixed =
-      !isLong && this.lineEnd === '\n' && text.includes('\r') && 'Line ends are mixed: a change makes them all alike. ';
+      !isLong && this.lineEnd === '\n' && text.includes('\r') && 'Line endings are mixed: editing normalizes them. ';
     this.note.replaceChildren(
       ...[warning, lossy, mixed].filter(Boolean).map((label) => el('strong', {}, label)),
       isLong ? `The beginning of ${bytes(sizeOf(text))}` : bytes(sizeOf(text)),
@@ -67,7 +67,7 @@ export class ValueField {
       this.uploaded = decoder.decode(await file.arrayBuffer());
       this.show(this.uploaded);
     } catch {
-      this.show(this.get(), 'The file cannot be read, or is no text in UTF-8. ');
+      this.show(this.get(), 'The file cannot be read, or is not UTF-8 text. ');
     }
     this.file.value = '';
     this.changed();

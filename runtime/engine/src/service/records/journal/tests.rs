@@ -124,7 +124,7 @@ fn failed_writes_are_retried_when_disk_recovers() {
     journal.sync().unwrap();
     let readable = || NAMES.map(|name| File::open(directory.join(name)).unwrap());
     let working = std::mem::replace(&mut journal.files, readable());
-    let result = journal.try_write(key(3), b"a wish".to_vec());
+    let result = journal.try_write(key(3), b"record".to_vec());
     assert!(
         matches!(&result, Err(RecordError::Journal { path, .. }) if path.starts_with(&directory)),
         "{result:?}"
