@@ -85,7 +85,7 @@ fn imports_keys_from_v2_responses_and_pretty_json() {
             "{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}]}",
             "unknown field `header`",
         ),
-        ("table", "/a 1\n/b 2\n", "line 2: it is no JSON"),
+        ("table", "/a 1\n/b 2\n", "line 2: invalid JSON"),
         ("cut", "{\n  \"key\": \"/a\",", "unexpected end of input"),
     ] {
         let file = scratch.join(name);

@@ -157,7 +157,7 @@ fn a_failed_step_is_shown_with_its_line() {
     assert_ne!(refused.code, 0);
     assert_contains_all(
         &refused.stderr,
-        &[r#".dockerignore: line 2: "[secret.txt" is no pattern"#],
+        &[r#".dockerignore: line 2: "[secret.txt" is not a valid pattern"#],
     );
     let missing = fixture.docker(&["build", "-f", "nothing", &dir]);
     assert_ne!(missing.code, 0);

@@ -52,10 +52,10 @@ fn port_in_use_error_names_the_flag_and_process() {
         } else {
             "--listen-peer"
         };
-        let expected = format!("{flag} {address}: process {} (", std::process::id());
+        let expected = format!("{flag} {address}: in use by process {} (", std::process::id());
         assert_start_fails(&args, &[&expected, "Address already in use"]);
     }
-    let expected = format!("--listen-client {address}: process {} (", std::process::id());
+    let expected = format!("--listen-client {address}: in use by process {} (", std::process::id());
     assert_start_fails(&[&gateway[..], &["--listen-client", &address]].concat(), &[&expected]);
     // When invoked as `etcd`, the binary uses etcd's flag names.
     let etcd = scratch.join("etcd");

@@ -250,7 +250,9 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
 fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
     let mut hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(&docker, 2, &["with", "without"], "-v /data --stop-timeout 0");
+    // The constraint prevents a failover, after which `rm -v` would remove the new host's volume instead.
+    let flags = "-v /data --stop-timeout 0 -e constraint:node==host1";
+    run_on_last(&docker, 2, &["with", "without"], flags);
     let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
     hosts.power_off(1);
     crate::expect_lost(&hosts, 0, 1);

@@ -80,7 +80,8 @@ fn paths_in_architecture_doc_exist() {
         let word = word.trim_end_matches(['.', ',', ';', ':', ')']);
         let looks_like_path =
             word.contains('/') && (word.ends_with(".rs") || word.ends_with(".md") || word.ends_with('/'));
-        if looks_like_path && !word.contains("://") && !word.starts_with('/') {
+        // `markdown_links_resolve` checks the links.
+        if looks_like_path && !word.contains("](") && !word.contains("://") && !word.starts_with('/') {
             path_count += 1;
             if !root().join(word).exists() {
                 violations.push(word.to_owned());

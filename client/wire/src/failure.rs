@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 static DISK_FULL_HOOK: OnceLock<fn() -> Option<String>> = OnceLock::new();
 
 /// Substrings of the kernel's and Berth's disk-full messages.
-const DISK_FULL_MESSAGES: [&str; 3] = ["o space left on device", "no room on the disk", "the disk is full"];
+const DISK_FULL_MESSAGES: [&str; 3] = ["o space left on device", "not enough disk space", "the disk is full"];
 
 /// Installs the hook that [`explained`] calls for disk-full errors.
 pub fn explain_full_disks(hook: fn() -> Option<String>) {

@@ -309,7 +309,7 @@ mod tests {
         let read = parse_dockerignore(".dockerignore", text).unwrap();
         assert_eq!(read, ["b", "!c/d", ".", "**/*.o"]);
         let error = parse_dockerignore("a.dockerignore", b"a\n[secret.txt").unwrap_err();
-        let expected = r#"a.dockerignore: line 2: "[secret.txt" is no pattern"#;
+        let expected = r#"a.dockerignore: line 2: "[secret.txt" is not a valid pattern"#;
         assert!(error.message().starts_with(expected), "{error}");
     }
 }

@@ -52,7 +52,7 @@ pub struct LocalHostConfig {
     pub other_keys: Vec<String>,
     /// When the host joined, in Unix seconds.
     pub since: i64,
-    /// Last known `HOST_CONFIG_FILE:PORT` addresses of the other member hosts.
+    /// Last known `HOST:PORT` addresses of the other member hosts.
     #[serde(rename = "entrances")]
     pub peers: Vec<String>,
 }

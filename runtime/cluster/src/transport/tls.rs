@@ -114,7 +114,7 @@ impl PeerTransport {
         TlsAcceptor::from(Arc::clone(&self.current().server))
     }
 
-    /// Connects to a service of the host at `TLS_SERVER_NAME:PORT`.
+    /// Connects to a service of the host at `HOST:PORT`.
     pub(crate) async fn dial(&self, endpoint: &str, purpose: PeerService) -> io::Result<TlsStream<TcpStream>> {
         let current = self.current();
         let mut config = current.client.clone();

@@ -37,7 +37,7 @@ impl Dependencies {
         })
     }
 
-    /// The label has `SERVICE_LABEL:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
+    /// The label has `SERVICE:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
     fn read(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
         let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL)) else {
             return Self::default();

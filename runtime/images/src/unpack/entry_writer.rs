@@ -456,19 +456,16 @@ fn open_directory(
 /// Sets the mode of a device or FIFO. A running container may have replaced it with a symlink, which `chmodat` would follow to a
 /// host file.
 fn set_node_mode(parent: BorrowedFd<'_>, name: &[u8], kind: FileType, mode: Mode) -> Result<(), EntryError> {
-    let create_special_file = openat(
+    let node = openat(
         parent,
         name,
         OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
-    if FileType::from_raw_mode(rustix::fs::fstat(&create_special_file)?.st_mode) != kind {
+    if FileType::from_raw_mode(rustix::fs::fstat(&node)?.st_mode) != kind {
         return Err("was replaced while it was unpacked".into());
     }
-    Ok(rustix::fs::chmod(
-        format!("/proc/self/fd/{}", create_special_file.as_raw_fd()),
-        mode,
-    )?)
+    Ok(rustix::fs::chmod(format!("/proc/self/fd/{}", node.as_raw_fd()), mode)?)
 }
 
 #[cfg(test)]

@@ -55,7 +55,11 @@ fn startup_errors_identify_locked_directory_and_busy_port() {
     let mut config = config(other.path());
     config.client_listen = vec![server.address()];
     let error = runtime.block_on(Node::start(config)).unwrap_err();
-    let expected = format!("--listen-client {}: process {} (", server.address(), std::process::id());
+    let expected = format!(
+        "--listen-client {}: in use by process {} (",
+        server.address(),
+        std::process::id()
+    );
     assert!(error.to_string().starts_with(&expected), "{error}");
     assert_eq!(
         other.path().read_dir().unwrap().count(),
