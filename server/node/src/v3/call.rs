@@ -25,9 +25,21 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Memory overhead per metadata entry, excluding its name and value.
 const METADATA_OVERHEAD_BYTES: usize = 128;
 
-/// The context of one RPC.
+/// The context of one RPC. It is boxed because every async function that it passes through keeps space for a copy,
+/// and large futures are slow to allocate and move.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct Call(Box<CallState>);
+
+impl std::ops::Deref for Call {
+    type Target = CallState;
+
+    fn deref(&self) -> &CallState {
+        &self.0
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct CallState {
     pub(super) app: Arc<App>,
     pub(super) encoding: Encoding,
     pub(super) headers: HeaderMap,
@@ -82,14 +94,14 @@ impl Call {
             .iter()
             .map(|(name, value)| METADATA_OVERHEAD_BYTES + name.as_str().len() + value.len());
         let charge = account.charge(fields.sum());
-        Call {
+        Call(Box::new(CallState {
             app: Arc::clone(app),
             encoding,
             headers,
             cert_name,
             charge,
             upload: Mutex::default(),
-        }
+        }))
     }
 
     pub(super) fn account(&self) -> &Arc<Account> {
