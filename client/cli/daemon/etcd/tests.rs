@@ -4,7 +4,7 @@ use super::*;
 
 fn parse_settings(args: &str) -> Result<Settings, FlagError> {
     let args: Vec<OsString> = args.split_whitespace().map(OsString::from).collect();
-    match words::parse(&args, &[], &|_| Err(String::new()))? {
+    match etcd_args::parse(&args, &[], &|_| Err(String::new()))? {
         EtcdAction::Serve(line) => member_settings(&line),
         other @ (EtcdAction::Version | EtcdAction::Help) => panic!("{other:?}"),
     }
