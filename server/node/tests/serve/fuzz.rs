@@ -256,6 +256,10 @@ fn mutated_request_heads_cause_no_server_errors() {
     for round in 0..rounds(HEAD_ROUNDS).min(10 * HEAD_ROUNDS) {
         let input = inputs.next();
         let _report_on_panic = Naming { round, input: &input };
+        // The HTTP/2 preface gets a SETTINGS frame instead of a status line.
+        if input.starts_with(b"PRI * HTTP/2.0\r\n\r\n") {
+            continue;
+        }
         let status = first_status(address, &input);
         assert!(status.is_none_or(|status| status < 500), "{status:?}");
         *statuses.entry(status).or_default() += 1;
