@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_tls::{PendingAuth, UnauthenticatedConnections};
+use berth_wire::cluster::HOSTS_KEY;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -18,9 +19,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
@@ -147,8 +149,8 @@ impl PeerServer {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
                 self.forward_to_engine(&mut stream, &host).await
             } else {
-                let _permit = timeout(HANDSHAKE_TIMEOUT, store.acquire()).await?;
-                self.forward_to_store(&mut stream, &host).await
+                let (_permit, request) = self.admit_to_store(&mut stream, store).await?;
+                self.forward_to_store(&mut stream, &host, request).await
             }
         };
         tokio::select! {
@@ -177,12 +179,41 @@ impl PeerServer {
         }
     }
 
-    async fn forward_to_store(&self, caller: &mut TlsStream<TcpStream>, host: &str) -> io::Result<()> {
+    /// Applies the connection limit, except to a host's own requests: applications on gateways must not block a lease
+    /// renewal. Returns the first request if it had to be read to tell them apart.
+    async fn admit_to_store<'a>(
+        &self,
+        caller: &mut TlsStream<TcpStream>,
+        limit: &'a Semaphore,
+    ) -> io::Result<(Option<SemaphorePermit<'a>>, Option<FirstRequest>)> {
+        if let Ok(permit) = limit.try_acquire() {
+            return Ok((Some(permit), None));
+        }
+        let request = FirstRequest::read(caller).await?;
+        let (shown, keys) = (
+            Sha256::digest(request.header(HOSTS_KEY)),
+            self.identity.own().accepted_keys(),
+        );
+        if keys.iter().any(|key| Sha256::digest(key) == shown) {
+            return Ok((None, Some(request)));
+        }
+        Ok((timeout(HANDSHAKE_TIMEOUT, limit.acquire()).await?.ok(), Some(request)))
+    }
+
+    async fn forward_to_store(
+        &self,
+        caller: &mut TlsStream<TcpStream>,
+        host: &str,
+        request: Option<FirstRequest>,
+    ) -> io::Result<()> {
         let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
         let mut first = Vec::new();
         if !self.store.snapshot().is_synced {
             // Gateways may still do stale reads from a member that restarted without a quorum.
-            let request = FirstRequest::read(caller).await?;
+            let request = match request {
+                Some(request) => request,
+                None => FirstRequest::read(caller).await?,
+            };
             if let Some(read) = request.as_stale_read()
                 && self.store.has_host_stale(host).await
             {
@@ -200,6 +231,8 @@ impl PeerServer {
                 )
                 .await;
             }
+            first = request.bytes;
+        } else if let Some(request) = request {
             first = request.bytes;
         }
         self.require_host(host).await.map_err(io::Error::other)?;

@@ -6,6 +6,7 @@ use crate::peers::wire;
 use crate::proxy::ProxyConfig;
 use crate::proxy::health::EjectableBody;
 use crate::proxy::members::Members;
+use crate::proxy::upstream::UpstreamError;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -14,7 +15,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A request that waits longer for its response, such as a lock request, stops blocking other clients' uploads.
+const UPLOAD_POOL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Path of the gateway's status endpoint.
 const STATUS_PATH: &str = "/v2/config/local/proxy";
@@ -98,13 +103,18 @@ impl Gateway {
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let expects_continue = head.headers.contains_key(header::EXPECT);
-        let (body, _upload) = match body::read(body, expects_continue, MAX_FORM_BYTES, account).await {
+        let (body, mut upload) = match body::read(body, expects_continue, MAX_FORM_BYTES, account).await {
             Ok(read) => read,
             Err(error) => return with_connection_close(body_error_response(&error)),
         };
         strip_hop_by_hop(&mut head.headers);
         forwarded_for(&mut head.headers, client);
-        self.forward(&head, body).await
+        let mut response = std::pin::pin!(self.forward(&head, body));
+        if let Ok(response) = tokio::time::timeout(UPLOAD_POOL_TIMEOUT, &mut response).await {
+            return response;
+        }
+        upload.move_to_account();
+        response.await
     }
 
     async fn forward(&self, head: &http::request::Parts, body: Bytes) -> Response<Body> {
@@ -151,7 +161,10 @@ impl Gateway {
                 Err(failure) => {
                     let error = &failure as &dyn std::error::Error;
                     tracing::warn!(member = url, error, "a member did not respond");
-                    self.members.mark_failed(url);
+                    // A healthy member closes single connections to free memory, so that alone does not rule out the last one.
+                    if urls.len() > 1 || !matches!(failure, UpstreamError::Broken(_)) {
+                        self.members.mark_failed(url);
+                    }
                     // A write that was already sent may have been applied, so retrying could apply it twice.
                     if !failure.is_unsent() && !head.method.is_safe() {
                         return bad_gateway(1);

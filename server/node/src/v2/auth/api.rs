@@ -5,7 +5,7 @@ use super::require_root;
 use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
 use crate::api::error::{KeysError, RouteError, allow, request_error};
 use crate::api::{App, X_ETCD_CLUSTER_ID};
-use crate::budget::{Account, Reservation};
+use crate::budget::{Account, ConnectionClass, Reservation};
 use crate::http::path;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -14,6 +14,7 @@ use berth_store::{Auth, AuthChange, AuthOutcome, Kind, Permissions, Role, User, 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -167,7 +168,7 @@ fn target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
 /// Lists all users, omitting roles that do not exist.
 fn all_users(auth: &Auth) -> Result<Reply, RouteError> {
     let with_roles = auth.effective_users().map(|user| {
-        let names = user.roles.iter().flatten();
+        let names = distinct_roles(&user);
         let roles = names.filter_map(|role| auth.role(role)).map(Cow::into_owned);
         let roles: Vec<Role> = roles.collect();
         (user.name, roles)
@@ -194,9 +195,14 @@ async fn user(app: &App, name: String, request: Request) -> Result<Reply, RouteE
     }
 }
 
+/// A user may be created with one role thousands of times, and each would be rendered in full.
+fn distinct_roles(user: &User) -> impl Iterator<Item = &String> {
+    let mut seen = BTreeSet::new();
+    user.roles.iter().flatten().filter(move |name| seen.insert(*name))
+}
+
 fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
-    let names = user.roles.iter().flatten();
-    names
+    distinct_roles(user)
         .map(|name| {
             let role = auth.role(name).map(Cow::into_owned);
             role.ok_or_else(|| missing(&format!("auth: Role {name} does not exist.")))
@@ -292,7 +298,12 @@ async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Ro
 /// Proposes an auth change through Raft and builds the response.
 async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError> {
     let failed = |failure: KeysError| RouteError::Failed(failure);
-    let proposed = app.handle.propose(Kind::Auth(change)).await;
+    // One change at a time, because the result of even a small change holds a copy of the whole role.
+    let permit = app.costly_txns.take(1).await;
+    let proposed = app
+        .handle
+        .propose_as(ConnectionClass::User, Kind::Auth(change), permit)
+        .await;
     let reply = proposed.map_err(|refusal| failed(refusal.into()))?;
     let applied = reply.outcome.map_err(|error| failed(error.into()))?;
     let created = |created: bool| {
