@@ -159,7 +159,9 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
     }
     if hosts.is_empty() {
         return Err(Failure::usage(
-            "this host belongs to no cluster: berth up creates one, berth join joins one".to_owned(),
+            "this host belongs to no cluster: berth up creates one, berth join joins one. If its store was \
+             replaced while it was in a cluster, run berth leave --force first"
+                .to_owned(),
         ));
     }
     print(&table(&hosts))?;

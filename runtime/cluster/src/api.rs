@@ -127,7 +127,7 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
 
     async fn from_request_parts(parts: &mut Parts, cluster: &Arc<Cluster>) -> Result<Self, ClusterError> {
         let message = if parts.uri.path().starts_with("/berth") {
-            "this host belongs to no cluster: berth up makes one, berth join joins one"
+            "this host belongs to no cluster: berth up creates one, berth join joins one"
         } else {
             // Docker's clients look for this text.
             "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
