@@ -15,7 +15,7 @@ pub(crate) enum Applet {
 }
 
 /// Selects the applet by the basename of `argv[0]`.
-pub(crate) fn applet(argv0: Option<&OsStr>) -> Applet {
+pub(crate) fn select_applet(argv0: Option<&OsStr>) -> Applet {
     let name = argv0.and_then(|argv0| Path::new(argv0).file_name()?.to_str());
     match name {
         Some("etcd") => Applet::Etcd,
@@ -39,8 +39,8 @@ mod tests {
             ("etcd.sh", Applet::Berth),
             ("", Applet::Berth),
         ] {
-            assert_eq!(applet(Some(OsStr::new(argv0))), expected, "{argv0}");
+            assert_eq!(select_applet(Some(OsStr::new(argv0))), expected, "{argv0}");
         }
-        assert_eq!(applet(None), Applet::Berth);
+        assert_eq!(select_applet(None), Applet::Berth);
     }
 }

@@ -39,7 +39,7 @@ pub(crate) use auth::{
     AccessArgs, AuthArgs, AuthCommand, RoleArgs, RoleChangeArgs, RoleCommand, UserArgs, UserCommand,
 };
 pub(crate) use build::BuildArgs;
-pub(crate) use cert::{CertArgs, CertCommand, LeafArgs};
+pub(crate) use cert::{CertArgs, CertCommand, LeafCertArgs};
 pub(crate) use changes::{
     CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, PortArgs, RenameArgs, TagArgs, UpdateContainerArgs,
 };
@@ -56,7 +56,7 @@ pub(crate) use containers::{
 };
 pub(crate) use dns::DnsFlags;
 pub(crate) use groups::{
-    ContainerArgs, ContainerCommand, DockerCommand, ImageArgs, ImageCommand, InfoArgs, ListArgs, NamesArgs,
+    ContainerArgs, ContainerCommand, DockerCommand, ImageArgs, ImageCommand, InfoArgs, InspectByNameArgs, ListArgs,
     NetworkArgs, NetworkCommand, NetworkCreateArgs, PruneArgs, RemoveArgs, SystemArgs, SystemCommand, SystemPruneArgs,
     VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
@@ -80,7 +80,7 @@ pub(crate) use run::ExtraRunArgs;
 pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, StoreArgs, StoreFlags};
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
 pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
-pub(crate) use template::{Owner, TemplateArgs, TemplatePair};
+pub(crate) use template::{Owner, TemplateAndTarget, TemplateArgs};
 pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsFlags};
 
 /// Service discovery and containers in one binary.
@@ -91,7 +91,7 @@ pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsF
 /// Start with `berth demo`, or run `berth dev` and use curl, docker and etcdctl (with ETCDCTL_API=2) against it.
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 110)]
-#[command(mut_args = env_vars::prefix_flag, mut_subcommands = env_vars::prefix_command)]
+#[command(mut_args = env_vars::prefix_flag_env_var, mut_subcommands = env_vars::prefix_command_env_vars)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalFlags,

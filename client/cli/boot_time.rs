@@ -30,7 +30,7 @@ impl BootTime {
     }
 
     /// A timerfd that becomes readable at this instant.
-    pub(crate) fn timer(self) -> io::Result<OwnedFd> {
+    pub(crate) fn create_timerfd(self) -> io::Result<OwnedFd> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         let once = Itimerspec {
             it_interval: Timespec::default(),
@@ -41,8 +41,8 @@ impl BootTime {
     }
 
     /// Sleeps until this instant; returns immediately if it has passed.
-    pub(crate) async fn reached(self) {
-        let timer = self.timer().and_then(register);
+    pub(crate) async fn sleep_until(self) {
+        let timer = self.create_timerfd().and_then(register_async_fd);
         if let Ok(timer) = timer
             && timer.readable().await.is_ok()
         {
@@ -58,7 +58,7 @@ impl BootTime {
     deprecated,
     reason = "the safe constructor is unsound only for types that change their descriptor; those of timers and signals do not"
 )]
-pub(crate) fn register<T: AsRawFd>(fd: T) -> io::Result<AsyncFd<T>> {
+pub(crate) fn register_async_fd<T: AsRawFd>(fd: T) -> io::Result<AsyncFd<T>> {
     AsyncFd::with_interest(fd, Interest::READABLE)
 }
 
@@ -78,8 +78,8 @@ mod tests {
     async fn sleeps_until_the_deadline() {
         let start = BootTime::now();
         let deadline = start + Duration::from_millis(30);
-        deadline.reached().await;
+        deadline.sleep_until().await;
         assert!(BootTime::now() >= deadline);
-        start.reached().await;
+        start.sleep_until().await;
     }
 }

@@ -12,7 +12,7 @@ use rcgen::{
     date_time_ymd,
 };
 
-use crate::args::{CertArgs, CertCommand, LeafArgs};
+use crate::args::{CertArgs, CertCommand, LeafCertArgs};
 use crate::config_file::read_text_file;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print_line;
@@ -128,7 +128,7 @@ fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Ve
     Ok((issuer, created))
 }
 
-fn create_leaf(args: &LeafArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<Vec<PathBuf>> {
+fn create_leaf(args: &LeafCertArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<Vec<PathBuf>> {
     let name = args.name.as_deref().unwrap_or(kind);
     if name == CA_FILE_STEM || name.ends_with("-key") || name.starts_with('.') || name.contains('/') {
         bail!("--name {name:?}: not usable as a file name");
@@ -139,7 +139,7 @@ fn create_leaf(args: &LeafArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) ->
     if hosts.is_empty() && for_servers {
         hosts = DEFAULT_SANS.map(str::to_owned).to_vec();
     }
-    let mut params = params(hosts, uses)?;
+    let mut params = leaf_cert_params(hosts, uses)?;
     set_name_and_validity(&mut params, name, args.days)?;
     params.use_authority_key_identifier_extension = true;
     // Create the CA only after validation, so invalid arguments leave no files behind.
@@ -151,7 +151,7 @@ fn create_leaf(args: &LeafArgs, kind: &str, uses: &[ExtendedKeyUsagePurpose]) ->
     Ok(files)
 }
 
-fn params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<CertificateParams> {
+fn leaf_cert_params(hosts: Vec<String>, uses: &[ExtendedKeyUsagePurpose]) -> anyhow::Result<CertificateParams> {
     let named = hosts.join(",");
     let params = CertificateParams::new(hosts);
     let mut params = params.with_context(|| format!("--hosts {named:?}: not all are names or addresses"))?;
@@ -180,7 +180,7 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
     if !cert.exists() || !key.exists() {
         create_private_dir(dir)?;
         let both = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let mut params = params(hosts.to_vec(), &both)?;
+        let mut params = leaf_cert_params(hosts.to_vec(), &both)?;
         set_name_and_validity(&mut params, "berth", SELF_SIGNED_DAYS)?;
         let key_pair = KeyPair::generate()?;
         let signed = params.self_signed(&key_pair)?;
@@ -203,8 +203,8 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
 mod tests {
     use super::*;
 
-    fn args(dir: &Path, name: Option<&str>, hosts: &[&str]) -> LeafArgs {
-        LeafArgs {
+    fn leaf_args(dir: &Path, name: Option<&str>, hosts: &[&str]) -> LeafCertArgs {
+        LeafCertArgs {
             name: name.map(str::to_owned),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             days: 1,
@@ -219,7 +219,7 @@ mod tests {
         let uses = [ExtendedKeyUsagePurpose::ClientAuth];
         for name in ["ca", "x-key", "../x", ".x", ""] {
             assert!(
-                create_leaf(&args(&dir, Some(name), &[]), "client", &uses).is_err(),
+                create_leaf(&leaf_args(&dir, Some(name), &[]), "client", &uses).is_err(),
                 "{name:?}"
             );
         }

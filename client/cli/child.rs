@@ -152,7 +152,7 @@ impl Child {
     pub(crate) async fn exited(&self) -> Result<CommandExit, Failure> {
         let guard_report = tokio::select! {
             guard_report = self.receive_report() => guard_report?,
-            () = self.overdue() => None,
+            () = self.wait_for_kill_deadline() => None,
         };
         match guard_report {
             Some(GuardReport::Ended(ended)) => {
@@ -200,12 +200,12 @@ impl Child {
     }
 
     /// Resolves at the deadline by which the guard should have killed all processes.
-    async fn overdue(&self) {
+    async fn wait_for_kill_deadline(&self) {
         loop {
             let Some(lease) = self.lease.get() else {
                 return std::future::pending().await;
             };
-            lease.fallback_kill_deadline().reached().await;
+            lease.fallback_kill_deadline().sleep_until().await;
             if self.lease.get() == Some(lease) {
                 return;
             }

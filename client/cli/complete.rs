@@ -23,14 +23,14 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the shell requested completions, prints them and exits.
 pub(crate) fn handle_request() {
     if std::env::var_os(COMPLETE_ENV_VAR).is_some() {
-        clap_complete::CompleteEnv::with_factory(command)
+        clap_complete::CompleteEnv::with_factory(command_with_completers)
             .var(COMPLETE_ENV_VAR)
             .complete();
     }
 }
 
 /// The completion script for the shell to source.
-pub(crate) fn script(shell: clap_complete::Shell) -> Vec<u8> {
+pub(crate) fn completion_script(shell: clap_complete::Shell) -> Vec<u8> {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
         // Writing to a `Vec` cannot fail.
@@ -39,7 +39,7 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Vec<u8> {
     script
 }
 
-fn command() -> Command {
+fn command_with_completers() -> Command {
     Cli::command().mut_subcommands(with_completers)
 }
 
@@ -51,14 +51,14 @@ fn add_completer(argument: Arg) -> Arg {
     let name = argument.get_value_names().and_then(|names| names.first());
     let name = name.map_or_else(|| argument.get_id().as_str().to_uppercase(), ToString::to_string);
     match name.as_str() {
-        "CONTAINER" | "CONTAINERS" => argument.add(ArgValueCandidates::new(containers)),
-        "IMAGE" | "IMAGES" => argument.add(ArgValueCandidates::new(images)),
-        "VOLUME" | "VOLUMES" => argument.add(ArgValueCandidates::new(volumes)),
-        "NETWORK" | "NETWORKS" => argument.add(ArgValueCandidates::new(networks)),
-        "KEY" | "KEYS" => argument.add(ArgValueCompleter::new(keys)),
-        "KEY|CONTAINER" => argument.add(ArgValueCompleter::new(keys_or_containers)),
-        "NAME" if argument.get_id() == "service" => argument.add(ArgValueCandidates::new(services)),
-        "NAME" if argument.get_id() == "names" => argument.add(ArgValueCandidates::new(containers_and_images)),
+        "CONTAINER" | "CONTAINERS" => argument.add(ArgValueCandidates::new(complete_containers)),
+        "IMAGE" | "IMAGES" => argument.add(ArgValueCandidates::new(complete_images)),
+        "VOLUME" | "VOLUMES" => argument.add(ArgValueCandidates::new(complete_volumes)),
+        "NETWORK" | "NETWORKS" => argument.add(ArgValueCandidates::new(complete_networks)),
+        "KEY" | "KEYS" => argument.add(ArgValueCompleter::new(complete_keys)),
+        "KEY|CONTAINER" => argument.add(ArgValueCompleter::new(complete_keys_or_containers)),
+        "NAME" if argument.get_id() == "service" => argument.add(ArgValueCandidates::new(complete_services)),
+        "NAME" if argument.get_id() == "names" => argument.add(ArgValueCandidates::new(complete_containers_and_images)),
         _ => argument,
     }
 }
@@ -76,7 +76,7 @@ fn fetch_candidates(names: impl AsyncFnOnce(Cli) -> Result<Vec<String>, Failure>
     found.into_iter().map(CompletionCandidate::new).collect()
 }
 
-fn containers() -> Vec<CompletionCandidate> {
+fn complete_containers() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
         let all = ListOptions {
             all: true,
@@ -88,38 +88,38 @@ fn containers() -> Vec<CompletionCandidate> {
     })
 }
 
-fn containers_and_images() -> Vec<CompletionCandidate> {
-    containers().into_iter().chain(images()).collect()
+fn complete_containers_and_images() -> Vec<CompletionCandidate> {
+    complete_containers().into_iter().chain(complete_images()).collect()
 }
 
 /// Keys begin with a slash.
-fn keys_or_containers(typed: &OsStr) -> Vec<CompletionCandidate> {
+fn complete_keys_or_containers(typed: &OsStr) -> Vec<CompletionCandidate> {
     if typed.to_string_lossy().starts_with('/') {
-        return keys(typed);
+        return complete_keys(typed);
     }
     let begins = |name: &CompletionCandidate| {
         name.get_value()
             .as_encoded_bytes()
             .starts_with(typed.as_encoded_bytes())
     };
-    containers().into_iter().filter(begins).collect()
+    complete_containers().into_iter().filter(begins).collect()
 }
 
-fn images() -> Vec<CompletionCandidate> {
+fn complete_images() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
         let rows = client(&cli.global)?.images(&[]).await?;
         Ok(rows.into_iter().flat_map(|row| row.repo_tags).collect())
     })
 }
 
-fn volumes() -> Vec<CompletionCandidate> {
+fn complete_volumes() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
         let list = client(&cli.global)?.volumes(&[]).await?;
         Ok(list.into_iter().map(|volume| volume.name).collect())
     })
 }
 
-fn networks() -> Vec<CompletionCandidate> {
+fn complete_networks() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
         let list = client(&cli.global)?.networks(&[]).await?;
         Ok(list.into_iter().map(|network| network.name).collect())
@@ -127,7 +127,7 @@ fn networks() -> Vec<CompletionCandidate> {
 }
 
 /// Registered services, under the prefix set in the environment.
-fn services() -> Vec<CompletionCandidate> {
+fn complete_services() -> Vec<CompletionCandidate> {
     let lookup = Cli::try_parse_from(["berth", "lookup", "x"]).map(|cli| cli.command);
     let Ok(args::Command::Lookup(lookup)) = lookup else {
         return Vec::new();
@@ -143,7 +143,7 @@ fn services() -> Vec<CompletionCandidate> {
 }
 
 /// Completes keys in the directory typed so far.
-fn keys(typed: &OsStr) -> Vec<CompletionCandidate> {
+fn complete_keys(typed: &OsStr) -> Vec<CompletionCandidate> {
     let typed = typed.to_string_lossy().into_owned();
     let directory = typed
         .rsplit_once('/')

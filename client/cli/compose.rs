@@ -13,7 +13,9 @@ mod up;
 
 use std::collections::BTreeMap;
 
-use berth_compose::{ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_of};
+use berth_compose::{
+    ComposeError, ContainerAction, ExistingResources, LoadOptions, Plan, Project, names, service_name_of,
+};
 use berth_sdk::{EngineClient, ListOptions, SdkError};
 use tokio::task::JoinSet;
 
@@ -43,43 +45,37 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         && !is_cluster(&global.host)
         && std::env::var("DOCKER_HOST").is_ok_and(|host| is_cluster(&host))
     {
-        crate::terminal::note(
+        crate::terminal::eprint_line(
             "DOCKER_HOST names the cluster socket, but berth compose uses this host's own. For the cluster: berth -H cluster compose",
         );
     }
     let client = client(global)?;
     let load_options = load_options(&args)?;
     match args.command {
-        ComposeCommand::Config(args) => lists::config(global, &project(&load_options, &[])?, &args),
-        ComposeCommand::Ls(args) => lists::projects(global, &client, &args).await,
-        ComposeCommand::Up(args) => {
-            let project = project(&load_options, &args.services)?;
-            up::up(&client, &project, &args).await
-        }
-        ComposeCommand::Create(args) => {
-            let project = project(&load_options, &args.services)?;
-            up::create(&client, &project, &args).await
-        }
+        ComposeCommand::Config(args) => lists::config(global, &load_project(&load_options, &[])?, &args),
+        ComposeCommand::Ls(args) => lists::list_projects(global, &client, &args).await,
+        ComposeCommand::Up(args) => up::up(&client, &load_project(&load_options, &args.services)?, &args).await,
+        ComposeCommand::Create(args) => up::create(&client, &load_project(&load_options, &args.services)?, &args).await,
         ComposeCommand::Run(args) => {
-            let project = project(&load_options, &[args.service().to_owned()])?;
+            let project = load_project(&load_options, &[args.service().to_owned()])?;
             sessions::run(&client, &project, &args).await
         }
         ComposeCommand::Build(args) => {
-            let project = project(&load_options, &args.services)?;
+            let project = load_project(&load_options, &args.services)?;
             images::build(&client, &project, &args).await
         }
         ComposeCommand::Pull(args) => {
-            let project = project(&load_options, &args.services)?;
+            let project = load_project(&load_options, &args.services)?;
             images::pull(&client, &project, &args).await
         }
         ComposeCommand::Push(args) => {
-            let project = project(&load_options, &args.services)?;
+            let project = load_project(&load_options, &args.services)?;
             images::push(global, &project, &args).await
         }
         ComposeCommand::Scale(args) => {
             let named = args.services.iter().filter_map(|text| text.split('=').next());
             let named: Vec<String> = named.map(ToOwned::to_owned).collect();
-            let project = project(&load_options, &named)?;
+            let project = load_project(&load_options, &named)?;
             up::scale(&client, &project, named, &args).await
         }
         command @ (ComposeCommand::Down(_)
@@ -100,12 +96,14 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
         | ComposeCommand::Version(_)
         | ComposeCommand::Top(_)
         | ComposeCommand::Port(_)
-        | ComposeCommand::Events(_)) => on_existing(global, ProjectContext::new(client, &load_options)?, command).await,
+        | ComposeCommand::Events(_)) => {
+            run_on_containers(global, ProjectContext::new(client, &load_options)?, command).await
+        }
     }
 }
 
 /// Runs the commands that operate on existing containers.
-async fn on_existing(global: &GlobalFlags, context: ProjectContext, command: ComposeCommand) -> Outcome {
+async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, command: ComposeCommand) -> Outcome {
     match command {
         ComposeCommand::Down(args) => down::down(&context, &args).await,
         ComposeCommand::Ps(args) => lists::ps(global, &context, &args).await,
@@ -179,7 +177,7 @@ fn load_options(args: &ComposeArgs) -> Result<LoadOptions, Failure> {
 }
 
 /// Loads the compose files and prints their warnings.
-fn project(load_options: &LoadOptions, services: &[String]) -> Result<Project, Failure> {
+fn load_project(load_options: &LoadOptions, services: &[String]) -> Result<Project, Failure> {
     let load_options = LoadOptions {
         services: services.to_vec(),
         ..load_options.clone()
@@ -227,7 +225,7 @@ impl ProjectContext {
                 || resources
                     .containers
                     .iter()
-                    .any(|container| service_of(container) == name)
+                    .any(|container| service_name_of(container) == name)
         };
         match services.iter().find(|name| !is_known(name)) {
             Some(name) => Err(Failure::usage(format!("no such service: {name}"))),
@@ -238,16 +236,22 @@ impl ProjectContext {
     async fn apply(&self, services: &[String], operation: ContainerAction, grace: Option<i64>) -> Outcome {
         let resources = self.resources().await?;
         self.check_services(services, &resources)?;
-        let plan = Plan::on_existing(&resources, self.project.as_ref(), services, operation);
-        PlanExecutor::new(&self.client).grace(grace).execute(plan).await?;
+        let plan = Plan::for_existing_containers(&resources, self.project.as_ref(), services, operation);
+        PlanExecutor::new(&self.client)
+            .with_stop_timeout(grace)
+            .execute(plan)
+            .await?;
         Ok(0)
     }
 
     async fn kill(&self, services: &[String], signal: Option<&str>) -> Outcome {
         let resources = self.resources().await?;
         self.check_services(services, &resources)?;
-        let plan = Plan::on_existing(&resources, self.project.as_ref(), services, ContainerAction::Kill);
-        PlanExecutor::new(&self.client).signal(signal).execute(plan).await?;
+        let plan = Plan::for_existing_containers(&resources, self.project.as_ref(), services, ContainerAction::Kill);
+        PlanExecutor::new(&self.client)
+            .with_kill_signal(signal)
+            .execute(plan)
+            .await?;
         Ok(0)
     }
 }
@@ -260,7 +264,7 @@ async fn fetch_resources(
 ) -> Result<ExistingResources, Failure> {
     let options = ListOptions {
         all: true,
-        filters: vec![("label".to_owned(), format!("{}={name}", names::PROJECT))],
+        filters: vec![("label".to_owned(), format!("{}={name}", names::PROJECT_LABEL))],
         ..ListOptions::default()
     };
     let (containers, networks, volumes, images) = tokio::join!(

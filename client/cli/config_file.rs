@@ -39,10 +39,10 @@ impl From<clap::Error> for ConfigError {
 pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
     // The parser is chosen before the file is read: a pipe can be read only once.
     let single = || args::fast_parser::parser_for(argv);
-    match single().try_get_matches_from(argv).and_then(with_sources) {
-        Ok(cli) => with_settings(cli, single, argv),
-        Err(_) => with_settings(
-            with_sources(Cli::command().try_get_matches_from(argv)?)?,
+    match single().try_get_matches_from(argv).and_then(cli_from_matches) {
+        Ok(cli) => reparse_with_config_defaults(cli, single, argv),
+        Err(_) => reparse_with_config_defaults(
+            cli_from_matches(Cli::command().try_get_matches_from(argv)?)?,
             Cli::command,
             argv,
         ),
@@ -50,7 +50,11 @@ pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
 }
 
 /// Parses a server's arguments again, with the settings of its file and of etcd's variables as defaults.
-fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, argv: &[OsString]) -> Result<Cli, ConfigError> {
+fn reparse_with_config_defaults(
+    cli: Cli,
+    parser: impl FnOnce() -> Command,
+    argv: &[OsString],
+) -> Result<Cli, ConfigError> {
     let Some((server, file)) = server_and_config_file(&cli) else {
         return Ok(cli);
     };
@@ -62,7 +66,7 @@ fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, argv: &[OsString]) 
     }
     if let Some(file) = file {
         let text = read(file).map_err(ConfigError::File)?;
-        defaults.extend(settings(&command, server, file, &text).map_err(ConfigError::File)?);
+        defaults.extend(parse_toml_settings(&command, server, file, &text).map_err(ConfigError::File)?);
     }
     if defaults.is_empty() {
         return Ok(cli);
@@ -73,12 +77,12 @@ fn with_settings(cli: Cli, parser: impl FnOnce() -> Command, argv: &[OsString]) 
         }
         command
     });
-    Ok(with_sources(command.try_get_matches_from(argv)?)?)
+    Ok(cli_from_matches(command.try_get_matches_from(argv)?)?)
 }
 
 /// Builds the `Cli` and records whether `--host` and `--endpoints` came from the command line, so that client
 /// environment variables do not reconfigure a server.
-fn with_sources(matches: ArgMatches) -> Result<Cli, clap::Error> {
+fn cli_from_matches(matches: ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(&matches)?;
     let typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
     cli.global.host_typed = typed("host");
@@ -145,7 +149,12 @@ fn with_default(arg: Arg, value: String) -> Arg {
 }
 
 /// Parses a config file into pairs of flag ID and value, in command-line syntax.
-fn settings(command: &Command, server: &str, file: &Path, text: &str) -> Result<Vec<(String, String)>, String> {
+fn parse_toml_settings(
+    command: &Command,
+    server: &str,
+    file: &Path,
+    text: &str,
+) -> Result<Vec<(String, String)>, String> {
     let at = |span: Range<usize>, what: &str| {
         let before = text.get(..span.start).unwrap_or(text);
         let line = before.matches('\n').count() + 1;
@@ -214,8 +223,8 @@ pub(crate) fn validate_value(arg: &Arg, value: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn parsed(server: &str, text: &str) -> String {
-        match settings(&Cli::command(), server, Path::new("f"), text) {
+    fn parse_to_string(server: &str, text: &str) -> String {
+        match parse_toml_settings(&Cli::command(), server, Path::new("f"), text) {
             Ok(defaults) => defaults
                 .into_iter()
                 .map(|(id, value)| format!("{id}={value}"))
@@ -229,12 +238,15 @@ mod tests {
     fn config_keys_map_to_server_flags() {
         let text = "name = \"a\"\nlisten-client = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\nsnapshot-count = 7\n";
         assert_eq!(
-            parsed("store", text),
+            parse_to_string("store", text),
             "listen_client=127.0.0.1:1,127.0.0.1:2 name=a snapshot_count=7"
         );
-        assert_eq!(parsed("engine", "stop-containers = true"), "stop_containers=true");
-        assert_eq!(parsed("dev", "ttl = 5\nname = \"x\""), "name=x ttl=5");
-        assert_eq!(parsed("store", "# nothing\n"), "");
+        assert_eq!(
+            parse_to_string("engine", "stop-containers = true"),
+            "stop_containers=true"
+        );
+        assert_eq!(parse_to_string("dev", "ttl = 5\nname = \"x\""), "name=x ttl=5");
+        assert_eq!(parse_to_string("store", "# nothing\n"), "");
     }
 
     #[test]
@@ -298,14 +310,14 @@ mod tests {
                 "f line 1: listen-client: it must be a list of strings without commas",
             ),
         ] {
-            assert_eq!(parsed(server, text), expected);
+            assert_eq!(parse_to_string(server, text), expected);
         }
-        let number = parsed("store", "snapshot-count = 0");
+        let number = parse_to_string("store", "snapshot-count = 0");
         assert!(
             number.starts_with("f line 1: snapshot-count: ") && number.contains("'0'"),
             "{number}"
         );
-        let broken = parsed("store", "name = \"a\"\nname = \n");
+        let broken = parse_to_string("store", "name = \"a\"\nname = \n");
         assert!(broken.starts_with("f line 2: "), "{broken}");
     }
 }

@@ -11,10 +11,10 @@ use crate::args::etcd::Setting;
 use crate::config_file;
 
 /// Nested groups, each with the prefix that turns its keys into flag names.
-const GROUPS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
+const TLS_SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
 /// A colon behind a private-use character, which makes libyaml read it as part of a string.
-const MARKED_COLON: &str = "\u{e000}:";
+const ESCAPED_COLON: &str = "\u{e000}:";
 
 /// Reads a file; the error names file, line and key.
 pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
@@ -23,7 +23,7 @@ pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
         tokens: Tokens::new(file, &text),
         settings: Vec::new(),
     };
-    reader.document()?;
+    reader.read_document()?;
     Ok(reader.settings)
 }
 
@@ -64,7 +64,7 @@ impl<'a> Tokens<'a> {
         Self {
             file,
             text,
-            parser: YamlParser::new(&mark_bare_ports(&strip_stray_tabs(text))),
+            parser: YamlParser::new(&escape_leading_colons(&strip_stray_tabs(text))),
             line: 1,
         }
     }
@@ -84,13 +84,13 @@ impl<'a> Tokens<'a> {
                     return self.error(error.problem());
                 }
             };
-            self.line = line_of(event.start_mark);
+            self.line = line_number(event.start_mark);
             let (token, anchor) = match event.data {
                 EventData::Scalar {
                     value, style, anchor, ..
                 } => {
                     let null = style == ScalarStyle::Plain && is_null(&value);
-                    (Token::Text((!null).then(|| value.replace(MARKED_COLON, ":"))), anchor)
+                    (Token::Text((!null).then(|| value.replace(ESCAPED_COLON, ":"))), anchor)
                 }
                 EventData::SequenceStart { anchor, .. } => (Token::List, anchor),
                 EventData::MappingStart { anchor, .. } => (Token::Mapping, anchor),
@@ -131,7 +131,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Reads the rest of an open list and joins its strings with commas.
-    pub(crate) fn list(&mut self, key: &str) -> Result<String, String> {
+    pub(crate) fn read_list(&mut self, key: &str) -> Result<String, String> {
         let mut texts: Vec<String> = Vec::new();
         loop {
             match self.next()? {
@@ -147,19 +147,19 @@ impl<'a> Tokens<'a> {
 
 impl Reader<'_> {
     /// Parses the single document, which must be empty or a mapping.
-    fn document(&mut self) -> Result<(), String> {
+    fn read_document(&mut self) -> Result<(), String> {
         if self
             .tokens
             .enter_document("expected a mapping of settings (NAME: VALUE)")?
         {
-            self.mapping(None)?;
+            self.read_mapping(None)?;
             self.tokens.expect_end()?;
         }
         Ok(())
     }
 
     /// Reads the settings of an open mapping; inside a group, names get the group's prefix.
-    fn mapping(&mut self, group: Option<(&str, &str)>) -> Result<(), String> {
+    fn read_mapping(&mut self, group: Option<(&str, &str)>) -> Result<(), String> {
         loop {
             let key = match self.tokens.next()? {
                 Token::Close => return Ok(()),
@@ -179,12 +179,12 @@ impl Reader<'_> {
             let value = match self.tokens.next()? {
                 Token::Text(None) => continue,
                 Token::Text(Some(value)) => value,
-                Token::List => self.tokens.list(&key)?,
+                Token::List => self.tokens.read_list(&key)?,
                 Token::Mapping if group.is_none() => {
-                    let Some(group) = GROUPS.into_iter().find(|(name, _)| *name == key) else {
+                    let Some(group) = TLS_SECTIONS.into_iter().find(|(name, _)| *name == key) else {
                         return self.tokens.error(&format!("{key}: unknown settings group"));
                     };
-                    self.mapping(Some(group))?;
+                    self.read_mapping(Some(group))?;
                     continue;
                 }
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
@@ -216,21 +216,21 @@ fn strip_stray_tabs(text: &str) -> String {
 }
 
 /// Marks the colon of an address without a host. YAML 1.2 allows `[:80]` unquoted, but libyaml does not.
-fn mark_bare_ports(text: &str) -> String {
+fn escape_leading_colons(text: &str) -> String {
     let mut parts = text.split(':');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let starts_value = out.ends_with([' ', '\t', '\n', '[', ',']);
         let follows_quoted_key = out.trim_end().ends_with(['"', '\'']);
         let is_port = starts_value && !follows_quoted_key && part.starts_with(|c: char| c.is_ascii_digit());
-        out.push_str(if is_port { MARKED_COLON } else { ":" });
+        out.push_str(if is_port { ESCAPED_COLON } else { ":" });
         out.push_str(part);
     }
     out
 }
 
 /// The 1-based line number of a parser position.
-fn line_of(mark: Mark) -> usize {
+fn line_number(mark: Mark) -> usize {
     usize::try_from(mark.line).unwrap_or(usize::MAX).saturating_add(1)
 }
 
@@ -245,7 +245,7 @@ fn error_line(text: &str, error: &Error) -> usize {
         error.problem_mark()
     };
     if let Some(mark) = mark {
-        return line_of(mark);
+        return line_number(mark);
     }
     // libyaml reports control characters without a line.
     let is_invalid = |c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}');
@@ -267,7 +267,7 @@ mod tests {
             tokens: Tokens::new(Path::new("f"), text),
             settings: Vec::new(),
         };
-        match reader.document() {
+        match reader.read_document() {
             Err(error) => error,
             Ok(()) => {
                 let pair = |setting: &Setting| format!("{}={}", setting.name, setting.value);

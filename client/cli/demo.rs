@@ -24,7 +24,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         ));
     }
     let mut interrupt = StopSignals::new()?;
-    let mut world = DemoEnvironment::create(args.ttl).map_err(failed)?;
+    let mut world = DemoEnvironment::create(args.ttl).map_err(to_failure)?;
     let outcome = {
         let story = scenario::run(&mut world, args.keep);
         tokio::select! {
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         show::logs(&world)?;
     }
     print_line("")?;
-    show::wait("cleaning up")?;
+    show::waiting_message("cleaning up")?;
     // Another Ctrl-C leaves the remaining cleanup to the janitor process.
     let cleaned = tokio::select! {
         cleaned = world.shut_down() => cleaned,
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
             "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file; \
                  IP forwarding stays enabled (net.ipv4.ip_forward)",
         )?,
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_failure(error)),
     }
     match outcome {
         Ok(DemoOutcome::Finished) => Ok(0),
@@ -74,7 +74,7 @@ enum DemoOutcome {
     Interrupted,
 }
 
-fn failed(error: anyhow::Error) -> Failure {
+fn to_failure(error: anyhow::Error) -> Failure {
     Failure {
         code: FAILED,
         error: Some(error),

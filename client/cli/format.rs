@@ -41,12 +41,14 @@ impl Format {
         blocks::check(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
         let template = Template::new("format")
             .missing_key(MissingKey::Error)
-            .func("json", |values| Ok(text_value(json(values.first()).to_string())))
+            .func("json", |values| {
+                Ok(text_value(value_to_json(values.first()).to_string()))
+            })
             .func("join", |values| Ok(join(values)))
             .func("split", |values| Ok(split(values)))
             .func("lower", |values| Ok(map_text(values, |text| text.to_lowercase())))
             .func("upper", |values| Ok(map_text(values, |text| text.to_uppercase())))
-            .func("title", |values| Ok(map_text(values, title)))
+            .func("title", |values| Ok(map_text(values, capitalize)))
             .func("truncate", |values| Ok(truncate(values)))
             .parse(&text)
             .map_err(|error| Failure::usage(format!("--format: {error}")))?;
@@ -59,7 +61,7 @@ impl Format {
     }
 
     /// Renders one API object as a line.
-    pub(crate) fn document(&self, document: &impl Serialize) -> Result<String, Failure> {
+    pub(crate) fn render_object(&self, document: &impl Serialize) -> Result<String, Failure> {
         let value = gotmpl::to_value(document).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(self.apply(&value)? + "\n")
     }
@@ -69,13 +71,13 @@ impl Format {
         let mut lines = Vec::new();
         if self.table {
             let titles = titles.iter().map(|(field, title)| (*field, (*title).to_owned()));
-            lines.push(self.apply(&value(titles.collect()))?);
+            lines.push(self.apply(&row_to_value(titles.collect()))?);
         }
         for row in rows {
-            lines.push(self.apply(&value(row))?);
+            lines.push(self.apply(&row_to_value(row))?);
         }
         print(&if self.table {
-            columns(&lines)
+            align_columns(&lines)
         } else {
             lines.iter().map(|line| format!("{line}\n")).collect()
         })?;
@@ -87,7 +89,7 @@ fn text_value(text: String) -> Value {
     Value::String(text.into())
 }
 
-fn value(row: Row) -> Value {
+fn row_to_value(row: Row) -> Value {
     let labels = row
         .iter()
         .find(|(field, _)| *field == "Labels")
@@ -98,7 +100,7 @@ fn value(row: Row) -> Value {
         .collect();
     let labels = labels.unwrap_or_default();
     let label = move |values: &[Value]| {
-        let wanted = text(values.first());
+        let wanted = value_to_string(values.first());
         let mut pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
         let found = pairs.find(|(name, _)| *name == wanted);
         Ok(text_value(found.map(|(_, value)| value.to_owned()).unwrap_or_default()))
@@ -107,7 +109,7 @@ fn value(row: Row) -> Value {
     Value::Map(Arc::new(fields))
 }
 
-fn text(value: Option<&Value>) -> String {
+fn value_to_string(value: Option<&Value>) -> String {
     match value {
         Some(Value::String(text)) => text.to_string(),
         Some(Value::Nil) | None => String::new(),
@@ -116,17 +118,17 @@ fn text(value: Option<&Value>) -> String {
 }
 
 /// Converts a template value to JSON.
-pub(crate) fn json(value: Option<&Value>) -> serde_json::Value {
+pub(crate) fn value_to_json(value: Option<&Value>) -> serde_json::Value {
     match value {
         Some(Value::Bool(truth)) => (*truth).into(),
         Some(Value::Int(number)) => (*number).into(),
         Some(Value::Uint(number)) => (*number).into(),
         Some(Value::Float(number)) => (*number).into(),
         Some(Value::String(text)) => text.as_ref().into(),
-        Some(Value::List(list)) => list.iter().map(|value| json(Some(value))).collect(),
+        Some(Value::List(list)) => list.iter().map(|value| value_to_json(Some(value))).collect(),
         Some(Value::Map(map)) => {
             let fields = map.iter().filter(|(_, value)| !matches!(value, Value::Function(_)));
-            let fields = fields.map(|(name, value)| (name.to_string(), json(Some(value))));
+            let fields = fields.map(|(name, value)| (name.to_string(), value_to_json(Some(value))));
             serde_json::Value::Object(fields.collect())
         }
         Some(Value::Nil | Value::Function(_)) | None => serde_json::Value::Null,
@@ -134,10 +136,10 @@ pub(crate) fn json(value: Option<&Value>) -> serde_json::Value {
 }
 
 fn map_text(values: &[Value], change: impl Fn(&str) -> String) -> Value {
-    text_value(change(&text(values.first())))
+    text_value(change(&value_to_string(values.first())))
 }
 
-fn title(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     chars
         .next()
@@ -146,16 +148,16 @@ fn title(text: &str) -> String {
 }
 
 fn join(values: &[Value]) -> Value {
-    let separator = text(values.get(1));
+    let separator = value_to_string(values.get(1));
     let all: Vec<String> = match values.first() {
-        Some(Value::List(list)) => list.iter().map(|value| text(Some(value))).collect(),
-        other => vec![text(other)],
+        Some(Value::List(list)) => list.iter().map(|value| value_to_string(Some(value))).collect(),
+        other => vec![value_to_string(other)],
     };
     text_value(all.join(&separator))
 }
 
 fn split(values: &[Value]) -> Value {
-    let (whole, at) = (text(values.first()), text(values.get(1)));
+    let (whole, at) = (value_to_string(values.first()), value_to_string(values.get(1)));
     let parts = whole.split(at.as_str()).map(|part| text_value(part.to_owned()));
     Value::List(parts.collect())
 }
@@ -165,11 +167,11 @@ fn truncate(values: &[Value]) -> Value {
         Some(Value::Int(length)) => usize::try_from(*length).unwrap_or_default(),
         _ => usize::MAX,
     };
-    text_value(text(values.first()).chars().take(length).collect())
+    text_value(value_to_string(values.first()).chars().take(length).collect())
 }
 
 /// Aligns tab-separated columns to their widest cell.
-fn columns(lines: &[String]) -> String {
+fn align_columns(lines: &[String]) -> String {
     let rows: Vec<Vec<&str>> = lines.iter().map(|line| line.split('\t').collect()).collect();
     let width = |column: usize| {
         let lengths = rows.iter().filter_map(|row| Some(row.get(column)?.chars().count()));
@@ -218,7 +220,7 @@ mod tests {
             ("{{if .State.Running}}up{{else}}down{{end}} {{len .Config.Cmd}}", "up 2"),
             ("{{printf \"%s-%d\" .Name .State.Pid}}", "/web-7"),
         ] {
-            let text = Format::new(template).and_then(|format| format.document(&document));
+            let text = Format::new(template).and_then(|format| format.render_object(&document));
             assert_eq!(text.ok(), Some(format!("{expected}\n")), "{template}");
         }
         for text in ["{{.Name", "{{if .Name}}a", "a{{end}}b"] {
@@ -226,7 +228,7 @@ mod tests {
         }
         assert!(
             Format::new("{{.Nonsense}}")
-                .and_then(|format| format.document(&document))
+                .and_then(|format| format.render_object(&document))
                 .is_err()
         );
     }
@@ -234,9 +236,9 @@ mod tests {
     #[test]
     fn columns_fit_their_widest_cell() {
         let lines = ["NAME\tX".to_owned(), "a\tlonger".to_owned()];
-        assert_eq!(columns(&lines), "NAME      X\na         longer\n");
+        assert_eq!(align_columns(&lines), "NAME      X\na         longer\n");
         let row = vec![("Labels", "a=b,c=d".to_owned())];
         let format = Format::new("{{.Label \"c\"}}").expect("a template");
-        assert_eq!(format.apply(&value(row)).ok().as_deref(), Some("d"));
+        assert_eq!(format.apply(&row_to_value(row)).ok().as_deref(), Some("d"));
     }
 }

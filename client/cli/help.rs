@@ -12,7 +12,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory as _, Error};
 
 use crate::args::Cli;
-use crate::terminal::{note_part, print};
+use crate::terminal::{print, write_stderr};
 
 /// The top-level usage line.
 const USAGE: &str = "berth [OPTIONS] <COMMAND>";
@@ -103,14 +103,14 @@ pub(crate) fn show(error: &Error) -> io::Result<bool> {
         return Ok(false);
     }
     if is_help_flag {
-        print(&text(&full_help(), io::stdout().is_terminal()))?;
+        print(&styled_to_string(&full_help(), io::stdout().is_terminal()))?;
     } else {
-        note_part(&text(&short_help(), io::stderr().is_terminal()))?;
+        write_stderr(&styled_to_string(&short_help(), io::stderr().is_terminal()))?;
     }
     Ok(true)
 }
 
-fn text(help: &StyledStr, is_terminal: bool) -> String {
+fn styled_to_string(help: &StyledStr, is_terminal: bool) -> String {
     let has_colours = is_terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     if has_colours {
         help.ansi().to_string()
@@ -121,7 +121,7 @@ fn text(help: &StyledStr, is_terminal: bool) -> String {
 
 /// The short help, listing the most common commands.
 fn short_help() -> StyledStr {
-    list(&COMMON_COMMANDS)
+    command_with_subcommands(&COMMON_COMMANDS)
         .about("Service discovery and containers in one binary")
         .override_usage(USAGE)
         .after_help("`berth --help` shows all commands, and `berth COMMAND --help` the flags of one.")
@@ -134,7 +134,9 @@ fn full_help() -> StyledStr {
     let mut groups = String::new();
     let header = *Styles::styled().get_header();
     for (title, names) in GROUPS {
-        let commands = list(names).help_template("{subcommands}").render_help();
+        let commands = command_with_subcommands(names)
+            .help_template("{subcommands}")
+            .render_help();
         let commands = commands.ansi().to_string();
         // Writing to a `String` cannot fail.
         let _ = write!(groups, "{header}{title}:{header:#}\n{}\n\n", commands.trim_end());
@@ -159,7 +161,7 @@ fn full_help() -> StyledStr {
 }
 
 /// A clap command with only the named subcommands.
-fn list(names: &[&str]) -> Command {
+fn command_with_subcommands(names: &[&str]) -> Command {
     let root = Cli::command();
     let help = Command::new("help").about("Print the help of a command");
     let known = names.iter().enumerate().filter_map(|(index, name)| {

@@ -12,7 +12,7 @@ use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpA
 use crate::docker::containers::{client, for_each_name};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{note, print, print_line};
+use crate::terminal::{eprint_line, print, print_line};
 
 /// Maximum size of a join token read from standard input.
 const MAX_TOKEN_BYTES: u64 = 8 << 10;
@@ -52,11 +52,11 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     }
     if args.new_authority {
         let unreachable_hosts = engine.replace_authority().await?;
-        note(
+        eprint_line(
             "the cluster has a new CA and a new token. Save a member's directory `cluster` again: later backups need it",
         );
         for name in unreachable_hosts {
-            note(&format!(
+            eprint_line(&format!(
                 "{name} did not respond and is locked out now. Run berth hosts rm {name} here; then berth leave --force and berth join there"
             ));
         }
@@ -81,11 +81,13 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     }
     let token = engine.join_token().await?;
     if !is_in_cluster {
-        note("this host is the first of a cluster. To add another one, run there:");
+        eprint_line("this host is the first of a cluster. To add another one, run there:");
     }
     print_line(&format!("berth join {token}"))?;
     if !is_in_cluster {
-        note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
+        eprint_line(
+            "for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock",
+        );
     }
     Ok(0)
 }
@@ -110,8 +112,8 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let hosts = engine.hosts().await?;
     let own = hosts.iter().find(|host| host.is_own);
     let name = own.map_or("this host", |own| own.host.name.as_str());
-    note(&format!("{name} belongs to the cluster. berth hosts lists all hosts"));
-    note("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
+    eprint_line(&format!("{name} belongs to the cluster. berth hosts lists all hosts"));
+    eprint_line("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
     warn_if_two_hosts(&hosts);
     Ok(0)
 }
@@ -126,7 +128,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
         [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
-    note(&format!(
+    eprint_line(&format!(
         "with two hosts the store takes writes only while {needed} there; with three, any one of them may be lost"
     ));
 }
@@ -134,9 +136,9 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
 async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
     let notes = client(global)?.leave_with_notes(force).await?;
     if notes.is_empty() {
-        note("this host is on its own again; its containers keep running");
+        eprint_line("this host is on its own again; its containers keep running");
     }
-    notes.iter().for_each(|text| note(text));
+    notes.iter().for_each(|text| eprint_line(text));
     Ok(0)
 }
 
@@ -147,7 +149,7 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
             return remove_hosts(global, &hosts, force).await;
         }
         Some(HostsCommand::Label { name, labels }) => {
-            engine.change_host(&name, &label_change(&labels)?).await?;
+            engine.change_host(&name, &parse_label_changes(&labels)?).await?;
             return Ok(0);
         }
         None => {}
@@ -164,23 +166,25 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
                 .to_owned(),
         ));
     }
-    print(&table(&hosts))?;
+    print(&format_host_table(&hosts))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
         if let Ok(Some(problem)) = engine.authority_problem().await {
-            note(&problem);
+            eprint_line(&problem);
         }
-        note(
+        eprint_line(
             "this host cannot accept writes, and the list may be out of date. It cannot reach a majority of the store's members, unless its \
              log names another cause",
         );
     }
     if !hosts.iter().any(|row| row.is_own) {
-        note(
+        eprint_line(
             "this host is not in the list. If it was removed from its cluster, run berth leave --force, and then berth join",
         );
     }
     if hosts.len() > 2 && hosts.iter().filter(|row| row.has_vote == Some(true)).count() == 2 {
-        note("only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why");
+        eprint_line(
+            "only two members vote, so the store needs both. If no gateway becomes a third one, their logs say why",
+        );
     }
     warn_if_two_hosts(&hosts);
     Ok(0)
@@ -202,7 +206,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Ou
             } else {
                 " if it was ever a member"
             };
-            note(&format!(
+            eprint_line(&format!(
                 "{name} had the key of the cluster's authority{condition}. If you do not trust that machine: berth up --new-authority"
             ));
         }
@@ -211,7 +215,7 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Ou
     for_each_name(global, names, "removed", remove).await
 }
 
-fn label_change(args: &[String]) -> Result<SettingsChange, Failure> {
+fn parse_label_changes(args: &[String]) -> Result<SettingsChange, Failure> {
     let mut change = SettingsChange::default();
     for arg in args {
         let (name, value) = match (arg.split_once('='), arg.strip_suffix('-')) {
@@ -228,7 +232,7 @@ fn label_change(args: &[String]) -> Result<SettingsChange, Failure> {
     Ok(change)
 }
 
-fn state(row: &HostRow) -> String {
+fn format_host_state(row: &HostRow) -> String {
     match (row.silent, row.settings.availability) {
         (Some(seconds), _) => format!("silent for {seconds} s"),
         (None, Availability::Active) => "ready".to_owned(),
@@ -237,7 +241,7 @@ fn state(row: &HostRow) -> String {
     }
 }
 
-fn labels(row: &HostRow) -> String {
+fn format_host_labels(row: &HostRow) -> String {
     let mut labels = row.host.labels.clone();
     labels.extend(row.settings.labels.clone());
     let labels = labels
@@ -246,7 +250,7 @@ fn labels(row: &HostRow) -> String {
     labels.collect::<Vec<_>>().join(",")
 }
 
-fn table(hosts: &[HostRow]) -> String {
+fn format_host_table(hosts: &[HostRow]) -> String {
     let header = [
         "NAME",
         "ADDRESS",
@@ -261,7 +265,7 @@ fn table(hosts: &[HostRow]) -> String {
     ];
     let lines = hosts.iter().map(|row| {
         let host = &row.host;
-        let size = |bytes: u64| output::size(i64::try_from(bytes).unwrap_or(i64::MAX));
+        let size = |bytes: u64| output::format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
         // A host that has just joined has not reported its metrics yet.
         let reported = |text: String| {
             if row.memory_free == 0 { "?".to_owned() } else { text }
@@ -269,7 +273,7 @@ fn table(hosts: &[HostRow]) -> String {
         vec![
             format!("{}{}", host.name, if row.is_own { " *" } else { "" }),
             host.address.clone(),
-            state(row),
+            format_host_state(row),
             match row.has_vote {
                 Some(false) => "copy",
                 _ if host.is_member => "member",
@@ -281,8 +285,8 @@ fn table(hosts: &[HostRow]) -> String {
             reported(format!("{:.2}", row.load)),
             format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),
             host.version.clone(),
-            labels(row),
+            format_host_labels(row),
         ]
     });
-    output::columns(&header, lines)
+    output::format_table(&header, lines)
 }

@@ -105,9 +105,9 @@ impl Lease {
         loop {
             let (sent, renewal) = tokio::select! {
                 biased;
-                () = self.stop_deadline().reached() => return LeaseLoss::RenewalTimedOut(last_error),
+                () = self.stop_deadline().sleep_until() => return LeaseLoss::RenewalTimedOut(last_error),
                 tried = async {
-                    next.reached().await;
+                    next.sleep_until().await;
                     (BootTime::now(), renew().await)
                 } => tried,
             };

@@ -32,7 +32,7 @@ use std::process::exit;
 use clap::CommandFactory;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::applet::{Applet, applet};
+use crate::applet::{Applet, select_applet};
 use crate::args::{Cli, Command, GlobalFlags, RmArgs};
 use crate::config_file::ConfigError;
 use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
@@ -45,7 +45,7 @@ fn main() {
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
         Some(berth_docker_api::FRONT_MODE) => {
-            daemon::log::to_stderr();
+            daemon::log::init_stderr();
             berth_docker_api::run_front()
         }
         Some("__hello") => help::hello::run(),
@@ -63,7 +63,7 @@ fn main() {
     berth_wire::failure::explain_full_disks(daemon::inodes::exhaustion_hint);
     complete::handle_request();
     let argv: Vec<OsString> = std::env::args_os().collect();
-    match applet(argv.first().map(OsString::as_os_str)) {
+    match select_applet(argv.first().map(OsString::as_os_str)) {
         Applet::Etcd => exit(i32::from(daemon::etcd::run(&argv))),
         Applet::Etcdctl => exit(i32::from(keys::etcdctl::run(&argv))),
         Applet::Berth => {}
@@ -184,19 +184,18 @@ fn dispatch(
 ) -> Outcome {
     let served = |served: anyhow::Result<()>| match served {
         Ok(()) => Ok(0),
-        Err(error) => Err(Failure {
-            code: FAILED,
-            error: Some(error),
-        }),
+        Err(error) => Err(Failure::new(FAILED, error)),
     };
     runtime.block_on(async {
         match command {
             Command::Demo(args) => demo::run(*args).await,
-            Command::Dev(args) => served(daemon::serve::dev(global, *args).await),
-            Command::Store(args) => served(daemon::serve::store(*args).await),
-            Command::Engine(args) => served(daemon::serve::engine(global, *args).await),
-            Command::Proxy(args) => served(daemon::serve::proxy(global, &args).await),
-            Command::Ambassador(args) => served(daemon::serve::ambassador(session()?.client().clone(), &args).await),
+            Command::Dev(args) => served(daemon::serve::run_dev(global, *args).await),
+            Command::Store(args) => served(daemon::serve::run_store(*args).await),
+            Command::Engine(args) => served(daemon::serve::run_engine(global, *args).await),
+            Command::Proxy(args) => served(daemon::serve::run_proxy(global, &args).await),
+            Command::Ambassador(args) => {
+                served(daemon::serve::run_ambassador(session()?.client().clone(), &args).await)
+            }
             Command::Cluster(command) => hosts::run(global, command).await,
             Command::Run(args) => docker::containers::run::run(global, *args).await,
             Command::Compose(args) => compose::run(global, *args).await,
@@ -218,9 +217,11 @@ fn dispatch(
             Command::Get(args) => keys::kv::get(&session()?, args).await,
             Command::Ls(args) => keys::kv::ls(&session()?, args).await,
             Command::Mk(args) => keys::kv::mk(&session()?, args).await,
-            Command::Mkdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Create).await,
-            Command::Setdir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Set).await,
-            Command::Updatedir(args) => keys::kv::dir(&session()?, args, keys::kv::DirRequest::Update).await,
+            Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Create).await,
+            Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Set).await,
+            Command::Updatedir(args) => {
+                keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Update).await
+            }
             Command::Update(args) => keys::kv::update(&session()?, args).await,
             Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
             Command::Tree(args) => keys::kv::tree::run(&session()?, args).await,
@@ -245,7 +246,7 @@ fn dispatch(
             Command::Version(args) => docker::system::version(global, session()?.client(), args).await,
             Command::Info(args) => docker::system::info(global, args).await,
             Command::Completion { shell } => {
-                terminal::print(&String::from_utf8_lossy(&complete::script(shell)))?;
+                terminal::print(&String::from_utf8_lossy(&complete::completion_script(shell)))?;
                 Ok(0)
             }
         }

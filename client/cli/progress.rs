@@ -9,7 +9,7 @@ use berth_wire::docker::ProgressMessage;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::exit::{FAILED, Failure};
-use crate::terminal::note;
+use crate::terminal::eprint_line;
 
 /// The process-wide progress display mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Progress {
     }
 
     /// Whether progress bars are drawn on a terminal.
-    pub(crate) fn is_drawn(&self) -> bool {
+    pub(crate) fn has_progress_bars(&self) -> bool {
         self.multi_progress.is_some()
     }
 
@@ -102,7 +102,7 @@ impl Progress {
             return;
         };
         let Some(id) = &message.id else {
-            return self.line(status);
+            return self.print_message(status);
         };
         let detail = message.progress_detail.clone().unwrap_or_default();
         if let Some(multi_progress) = &self.multi_progress {
@@ -125,15 +125,15 @@ impl Progress {
             bar.set_message(status.to_owned());
             bar.tick();
         } else if self.last_status.insert(id.clone(), status.to_owned()).as_deref() != Some(status) {
-            note(&format!("{id}: {status}"));
+            eprint_line(&format!("{id}: {status}"));
         }
     }
 
-    fn line(&self, text: &str) {
+    fn print_message(&self, text: &str) {
         match &self.multi_progress {
             // Print above the progress bars.
             Some(multi_progress) => drop(multi_progress.println(text)),
-            None => note(text),
+            None => eprint_line(text),
         }
     }
 

@@ -26,12 +26,12 @@ pub(crate) fn report(text: &str) {
 }
 
 /// Prints a line to stderr without a prefix. Write errors are ignored.
-pub(crate) fn note(text: &str) {
+pub(crate) fn eprint_line(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 
 /// Writes text to stderr and flushes.
-pub(crate) fn note_part(text: &str) -> io::Result<()> {
+pub(crate) fn write_stderr(text: &str) -> io::Result<()> {
     write_all(&mut io::stderr().lock(), text.as_bytes())
 }
 
@@ -45,12 +45,12 @@ pub(crate) fn confirm(warning: &str, otherwise: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
-    note_part(&format!("{warning}Are you sure you want to continue? [y/N] "))?;
+    write_stderr(&format!("{warning}Are you sure you want to continue? [y/N] "))?;
     let mut reply = String::new();
     io::stdin().lock().take(MAX_REPLY_BYTES).read_line(&mut reply)?;
     let confirmed = ["y", "yes"].contains(&reply.trim().to_ascii_lowercase().as_str());
     if !confirmed {
-        note(otherwise);
+        eprint_line(otherwise);
     }
     Ok(confirmed)
 }

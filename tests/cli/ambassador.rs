@@ -40,7 +40,7 @@ impl Instance {
         Self { address, open }
     }
 
-    fn open(&self) -> usize {
+    fn open_connections(&self) -> usize {
         self.open.load(std::sync::atomic::Ordering::SeqCst)
     }
 }
@@ -110,10 +110,10 @@ fn routes_connections_to_registered_instances() {
         (connect(at).1 == "two").then_some(())
     });
     until("the open connections to close", TIMEOUT, || {
-        (one.open() + two.open() == 0).then_some(())
+        (one.open_connections() + two.open_connections() == 0).then_some(())
     });
     let mut open: Vec<_> = (0..10).map(|_| connect(at)).collect();
-    assert_eq!((one.open(), two.open()), (5, 5));
+    assert_eq!((one.open_connections(), two.open_connections()), (5, 5));
     // Clients must not notice a dead instance that is still registered.
     let dead_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     register(&store, "web/80-tcp.4567", dead_address);
@@ -121,11 +121,13 @@ fn routes_connections_to_registered_instances() {
     names.retain(|name| !["one", "two"].contains(&name.as_str()));
     assert!(names.is_empty(), "{names:?}");
     until("the dropped connections to close", TIMEOUT, || {
-        (one.open() + two.open() == 10).then_some(())
+        (one.open_connections() + two.open_connections() == 10).then_some(())
     });
     // Connections to a deregistered instance are closed after the drain time.
     remove(&store, "web/80-tcp");
-    until("its connections to close", TIMEOUT, || (one.open() == 0).then_some(()));
+    until("its connections to close", TIMEOUT, || {
+        (one.open_connections() == 0).then_some(())
+    });
     open.retain(|(_, name)| name == "two");
     assert_eq!((open.len(), connect(at).1.as_str()), (5, "two"));
     store.kill();

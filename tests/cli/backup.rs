@@ -176,7 +176,7 @@ fn restore_all(file: &str, list: &str, fresh: &Scratch) {
 }
 
 /// Starts the third of the old members on its old data.
-fn start_old(scratch: &Scratch, list: &str, client: SocketAddr, peer: SocketAddr) -> Process {
+fn start_old_cluster_member(scratch: &Scratch, list: &str, client: SocketAddr, peer: SocketAddr) -> Process {
     let mut command = berth().command(&["store", "--name", "m2", "--initial-cluster", list]);
     command
         .args(["--listen-client", &client.to_string()])
@@ -234,7 +234,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     // Run an old member, with its old data, at a new member's address.
     new.kill(2);
     let (_, client, peer) = addresses[2];
-    let member = start_old(&scratch, &list, client, peer);
+    let member = start_old_cluster_member(&scratch, &list, client, peer);
     until("the cluster mismatch error", TIMEOUT, || {
         member.output().contains("another cluster").then_some(())
     });

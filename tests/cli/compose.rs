@@ -19,10 +19,10 @@ pub(crate) struct ComposeFixture {
 
 impl ComposeFixture {
     pub(crate) fn new() -> Self {
-        Self::with(&[])
+        Self::with_engine_flags(&[])
     }
 
-    pub(crate) fn with(flags: &[&str]) -> Self {
+    pub(crate) fn with_engine_flags(flags: &[&str]) -> Self {
         need_root();
         let scratch = Scratch::new();
         let engine = Engine::start(&berth(), &scratch, flags);
@@ -62,14 +62,14 @@ impl ComposeFixture {
     }
 
     /// The project's containers, as listed by the engine.
-    pub(crate) fn rows(&self) -> Vec<Value> {
+    pub(crate) fn list_containers(&self) -> Vec<Value> {
         let rows = self.berth(&["--output", "json", "compose", "ps", "-a"]);
         serde_json::from_str(rows.ok()).unwrap()
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
         let name = |row: &Value| row["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
-        self.rows().iter().map(name).collect()
+        self.list_containers().iter().map(name).collect()
     }
 
     /// Asserts that no containers, project networks or volumes remain.
@@ -115,14 +115,14 @@ fn a_web_application_linked_to_its_store() {
     assert!(fixture.compose(&["top", "web"]).ok().contains("httpd -f -p 80"));
 
     // Unchanged containers are kept; changed ones are recreated.
-    let before = fixture.rows();
+    let before = fixture.list_containers();
     let again = fixture.compose(&["up", "-d"]);
     assert_eq!((again.ok(), again.stderr.as_str()), ("", ""));
-    assert_eq!(fixture.rows()[0]["Id"], before[0]["Id"]);
+    assert_eq!(fixture.list_containers()[0]["Id"], before[0]["Id"]);
     fixture.compose(&["up", "-d", "--scale", "store=3"]).ok();
     assert_eq!(fixture.names().len(), 4);
     fixture.compose(&["up", "-d", "--force-recreate", "web"]).ok();
-    let after = fixture.rows();
+    let after = fixture.list_containers();
     assert_eq!(
         after.iter().filter(|row| row["State"] == "running").count(),
         2,
@@ -141,7 +141,7 @@ fn a_web_application_linked_to_its_store() {
     fixture.teardown();
 }
 
-const TIERS: &str = r#"
+const THREE_TIER_COMPOSE_FILE: &str = r#"
 services:
   proxy:
     image: app
@@ -189,7 +189,7 @@ fn three_tiers_start_in_dependency_order() {
     let subnet = fixture.scratch.subnet();
     let parts: Vec<u8> = subnet.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     let own = format!("10.{}.{}", parts[1] + 24, parts[2]);
-    fixture.write("compose.yaml", &TIERS.replace("SUBNET", &own));
+    fixture.write("compose.yaml", &THREE_TIER_COMPOSE_FILE.replace("SUBNET", &own));
     fixture.write("password.txt", "s3cret");
     let up = fixture.compose(&["up", "--wait", "-d"]);
     up.ok();
@@ -251,7 +251,11 @@ fn failed_service_blocks_its_dependents() {
     );
     let up = fixture.compose(&["up", "-d"]);
     up.assert_fails("Container shop-once-1: exited with code 3");
-    let states: Vec<Value> = fixture.rows().into_iter().map(|row| row["State"].clone()).collect();
+    let states: Vec<Value> = fixture
+        .list_containers()
+        .into_iter()
+        .map(|row| row["State"].clone())
+        .collect();
     assert_eq!(states, ["exited", "created"]);
     fixture
         .compose(&["up", "-d", "nosuch"])
@@ -289,7 +293,7 @@ fn foreground_up_streams_output_until_all_containers_exit() {
 
 #[test]
 fn services_start_in_dependency_order_after_a_reboot() {
-    let mut fixture = ComposeFixture::with(&["--stop-containers"]);
+    let mut fixture = ComposeFixture::with_engine_flags(&["--stop-containers"]);
     fixture.write(
         "compose.yaml",
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    restart: always\n    stop_signal: KILL\n    \

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::compose::ComposeFixture;
 
-const JOBS: &str = "\
+const CI_COMPOSE_FILE: &str = "\
 services:
   web:
     image: app
@@ -26,7 +26,7 @@ services:
 #[test]
 fn supports_commands_used_by_ci_scripts() {
     let fixture = ComposeFixture::new();
-    fixture.write("compose.yaml", JOBS);
+    fixture.write("compose.yaml", CI_COMPOSE_FILE);
     let compose = |args: &str| fixture.compose(&args.split(' ').collect::<Vec<_>>());
     for args in ["--ansi never", "--progress plain", "--no-ansi", "--progress quiet"] {
         compose(&format!("{args} up -d web tests")).ok();

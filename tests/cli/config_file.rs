@@ -12,18 +12,18 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn local(port: u16) -> SocketAddr {
+fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 /// The member's name, once it is healthy.
-fn name(process: &mut Process, port: u16) -> String {
+fn wait_for_member_name(process: &mut Process, port: u16) -> String {
     until("a healthy member", TIMEOUT, || {
         assert_eq!(process.exit_status(), None, "{}", process.output());
-        let response = request(local(port), "GET", "/health", &[], b"").ok()?;
+        let response = request(loopback_address(port), "GET", "/health", &[], b"").ok()?;
         (response.status == 200).then_some(())
     });
-    let stats = request(local(port), "GET", "/v2/stats/self", &[], b"").unwrap();
+    let stats = request(loopback_address(port), "GET", "/v2/stats/self", &[], b"").unwrap();
     stats.json()["name"].as_str().unwrap().to_owned()
 }
 
@@ -49,12 +49,12 @@ fn flags_override_environment_which_overrides_the_file() {
         variable.map(|name| command.env("BERTH_NAME", name));
         flag.map(|name| command.args(["--name", name]));
         let mut process = Process::start(&mut command, &scratch.join("log"));
-        assert_eq!(name(&mut process, port), expected);
+        assert_eq!(wait_for_member_name(&mut process, port), expected);
         assert!(process.stop().success());
     }
     let mut command = berth().command(&["store", "--name", "x"]);
     let mut process = Process::start(command.env("BERTH_CONFIG", &file), &scratch.join("log"));
-    assert_eq!(name(&mut process, port), "x");
+    assert_eq!(wait_for_member_name(&mut process, port), "x");
     assert!(process.stop().success());
     // etcd's environment variables apply when nothing else sets the value.
     let url = format!("http://127.0.0.1:{port}");
@@ -64,7 +64,7 @@ fn flags_override_environment_which_overrides_the_file() {
         .env("ETCD_LISTEN_CLIENT_URLS", url)
         .env("ETCD_DATA_DIR", scratch.join("other"));
     let mut process = Process::start(&mut command, &scratch.join("log"));
-    assert_eq!(name(&mut process, port), "etcd");
+    assert_eq!(wait_for_member_name(&mut process, port), "etcd");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn invoked_as_etcd_reads_etcd_config_file_and_ignores_flags() {
     fs::write(&file, text).unwrap();
     let mut command = etcd(&["--config-file", "etcd.yml", "--name", "flag"]);
     let mut process = Process::start(&mut command, &scratch.join("log"));
-    assert_eq!(name(&mut process, port), "yaml");
+    assert_eq!(wait_for_member_name(&mut process, port), "yaml");
     assert!(process.output().contains("--name is ignored"), "{}", process.output());
     assert!(process.stop().success());
     for (text, expected) in [

@@ -22,7 +22,7 @@ fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
 
 fn expect_clean(scratch: &Scratch) {
     until("cleanup of the demo's resources", Duration::from_secs(60), || {
-        Leftovers::of(&[&scratch.path().to_string_lossy()])
+        Leftovers::find_by_names(&[&scratch.path().to_string_lossy()])
             .0
             .is_empty()
             .then_some(())

@@ -30,7 +30,7 @@ pub(crate) fn dns_address(log: impl Fn() -> String) -> SocketAddr {
     })
 }
 
-fn question(name: &str, kind: RecordType) -> Vec<u8> {
+fn encode_dns_query(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::new(7, MessageType::Query, OpCode::Query);
     message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
     message.to_vec().unwrap()
@@ -43,14 +43,14 @@ fn query_udp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     let mut response = [0; 4096];
     let length = until(&format!("a DNS response for {name}"), TIMEOUT, || {
-        socket.send(&question(name, kind)).unwrap();
+        socket.send(&encode_dns_query(name, kind)).unwrap();
         socket.recv(&mut response).ok()
     });
     Message::from_vec(&response[..length]).unwrap()
 }
 
 fn query_tcp(server: SocketAddr, name: &str, kind: RecordType) -> Message {
-    let question = question(name, kind);
+    let question = encode_dns_query(name, kind);
     let mut stream = TcpStream::connect(server).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = u16::try_from(question.len()).unwrap();

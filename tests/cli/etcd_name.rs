@@ -70,12 +70,12 @@ impl EtcdSymlink {
     }
 }
 
-fn local(port: u16) -> SocketAddr {
+fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
 fn healthy(port: u16) -> bool {
-    request(local(port), "GET", "/health", &[], b"").is_ok_and(|response| response.text().contains("true"))
+    request(loopback_address(port), "GET", "/health", &[], b"").is_ok_and(|response| response.text().contains("true"))
 }
 
 /// Like etcd and other Go programs, listening on 0.0.0.0 also accepts IPv6.
@@ -172,11 +172,11 @@ fn restart_keeps_data_and_ignores_bootstrap_flags() {
     );
     let mut process = etcd.start(&urls, client);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
-    request(local(client), "PUT", "/v2/keys/k", &form, b"value=kept").unwrap();
+    request(loopback_address(client), "PUT", "/v2/keys/k", &form, b"value=kept").unwrap();
     assert!(process.stop().success());
     let again = format!("{urls} --initial-cluster-state existing --initial-cluster a=http://h:1,b=http://i:1");
     let mut process = etcd.start(&again, client);
-    let kept = request(local(client), "GET", "/v2/keys/k", &[], b"").unwrap();
+    let kept = request(loopback_address(client), "GET", "/v2/keys/k", &[], b"").unwrap();
     assert!(kept.text().contains("\"kept\""), "{}", kept.text());
     assert!(process.stop().success());
 }

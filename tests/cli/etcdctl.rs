@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Command lines, run in order. `@` expands to a per-program key directory, `^` to the etcd index at the
 /// start of that program's run. A `TEXT |` prefix supplies stdin.
-const TABLE: &str = include_str!("etcdctl/table.txt");
+const COMMAND_TABLE: &str = include_str!("etcdctl/table.txt");
 
 pub(crate) struct Etcdctl {
     pub(crate) program: PathBuf,
@@ -124,7 +124,11 @@ fn every_command_matches_real_etcdctl() {
         }
         (index(&etcd) > 500).then_some(())
     });
-    let lines = || TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = || {
+        COMMAND_TABLE
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    };
     let [real, ours] = programs.map(|(program, prefix)| {
         let ctl = Etcdctl {
             program,

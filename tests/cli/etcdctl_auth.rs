@@ -12,10 +12,12 @@ use crate::berth;
 use crate::etcdctl::{Etcdctl, REAL_ETCDCTL, etcdctl_symlink};
 
 /// Command lines, run in order. A `TEXT |` prefix supplies stdin.
-const TABLE: &str = include_str!("etcdctl/auth.txt");
+const COMMAND_TABLE: &str = include_str!("etcdctl/auth.txt");
 
-fn lines() -> impl Iterator<Item = &'static str> {
-    TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+fn command_lines() -> impl Iterator<Item = &'static str> {
+    COMMAND_TABLE
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Runs each command line against a fresh store and returns the results. Drops the errors from `stty`, which
@@ -26,7 +28,7 @@ fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
         prefix: "/none",
         base_index: u64::MAX,
     };
-    lines()
+    command_lines()
         .map(|line| {
             let (code, stdout, stderr) = ctl.normalize(&ctl.run(url, line));
             let stderr: String = stderr
@@ -40,7 +42,7 @@ fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
 
 fn differences(real: &[(i32, String, String)], actual: &[(i32, String, String)]) -> String {
     let mut differences = String::new();
-    for ((line, real), actual) in lines().zip(real).zip(actual) {
+    for ((line, real), actual) in command_lines().zip(real).zip(actual) {
         if real != actual {
             differences.push_str(&format!("etcdctl {line}\n  real {real:?}\n  seen {actual:?}\n"));
         }
@@ -65,7 +67,7 @@ fn users_and_roles_match_real_etcdctl_and_etcd() {
 }
 
 /// Runs berth with `input` on stdin.
-fn with_input(args: &[&str], input: &str) -> CommandOutput {
+fn run_with_stdin(args: &[&str], input: &str) -> CommandOutput {
     let mut command = berth().command(args);
     command
         .stdin(Stdio::piped())
@@ -87,7 +89,7 @@ fn native_commands_work_with_auth_enabled() {
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
     let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
-    let run_with_input = |input: &str, args: &[&str]| with_input(&[&["--endpoints", &url], args].concat(), input);
+    let run_with_input = |input: &str, args: &[&str]| run_with_stdin(&[&["--endpoints", &url], args].concat(), input);
     assert_eq!(run(&["user", "add", "root:pw"]).ok(), "User root created");
     let again = run(&["user", "add", "root:other"]);
     assert_eq!(

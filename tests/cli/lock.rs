@@ -128,7 +128,7 @@ fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
 }
 
 #[test]
-fn a_command_does_not_outlive_its_guard() {
+fn locked_command_does_not_outlive_its_supervisor() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let (url, file) = (store.url(), scratch.join("file"));

@@ -20,7 +20,7 @@ fn the_reference_has_every_setting() {
         let help = berth().run(&[command, "--help"]);
         // Skip the global flags, which are not server settings.
         let own = help.ok().split("\nConnections:").next().unwrap();
-        for setting in settings(own) {
+        for setting in parse_settings(own) {
             seen += 1;
             let is_documented = page.lines().any(|row| {
                 let name = row.strip_prefix("| `").and_then(|row| row.split(['`', ' ']).next());
@@ -38,7 +38,7 @@ fn the_reference_has_every_setting() {
     assert!(missing.is_empty(), "not in docs/REFERENCE.md: {missing:#?}");
 }
 
-fn settings(help: &str) -> Vec<Setting<'_>> {
+fn parse_settings(help: &str) -> Vec<Setting<'_>> {
     let mut found: Vec<Setting<'_>> = Vec::new();
     for line in help.lines() {
         let text = line.trim_start();

@@ -249,7 +249,7 @@ fn two_services_share_a_build_context() {
 }
 
 /// Runs the command with `file` as stdin.
-fn with_input(mut command: Command, file: &Path) -> CommandOutput {
+fn run_with_stdin(mut command: Command, file: &Path) -> CommandOutput {
     run(command.stdin(Stdio::from(fs::File::open(file).unwrap())), LONG_TIMEOUT)
 }
 
@@ -267,14 +267,14 @@ fn builds_from_stdin() {
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&archive).args(["-C", &dir, "."]);
     run(&mut tar, LONG_TIMEOUT).ok();
-    with_input(fixture.command(&["build", "-t", "archive", "-"]), &archive).ok();
+    run_with_stdin(fixture.command(&["build", "-t", "archive", "-"]), &archive).ok();
     assert_eq!(fixture.docker(&["run", "--rm", "archive"]).ok(), "from an archive");
 
     let dockerfile =
         Path::new(&fixture.dir_with_files("alone", &[("text", "FROM base\nCMD [\"echo\", \"alone\"]\n")])).join("text");
-    with_input(fixture.command(&["build", "-t", "alone", "-"]), &dockerfile).ok();
+    run_with_stdin(fixture.command(&["build", "-t", "alone", "-"]), &dockerfile).ok();
     assert_eq!(fixture.docker(&["run", "--rm", "alone"]).ok(), "alone");
-    let outside = with_input(
+    let outside = run_with_stdin(
         fixture.command(&["build", "-t", "outside", "-f", "-", &dir]),
         &dockerfile,
     );

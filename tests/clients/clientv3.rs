@@ -27,7 +27,7 @@ fn command(suite: &Path, members: &Members, name: &str) -> Command {
     command
 }
 
-fn suite() -> PathBuf {
+fn build_go_test_binary() -> PathBuf {
     require_package(ETCD_SOURCES, "golang-etcd-server-dev");
     build_go_tests("clientv3", &source_path("go"), &[])
 }
@@ -37,7 +37,7 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
     if !runs_in_full_mode("Go's clientv3") {
         return;
     }
-    let suite = suite();
+    let suite = build_go_test_binary();
     in_own_network(|| {
         let mut members = Members::start();
         let listed = run(clean_command(&suite, members.dir()).arg("-test.list=."), LONG_TIMEOUT);

@@ -63,13 +63,15 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
 
 /// Describes how Berth and Compose differ on a test case, or `None` if they agree.
 fn difference(programs: &Path, case: &Case) -> Option<String> {
-    let ours = case.project().and_then(|project| case.calls(&project));
+    let ours = case.project().and_then(|project| case.planned_engine_calls(&project));
     let theirs = match (compose_config(programs, case), &ours) {
         (Err(_), Err(_)) => return None,
         (Err(refused), Ok(_)) => return Some(format!("Compose refuses it: {refused}")),
-        (Ok(text), _) => case.printed(text),
+        (Ok(text), _) => case.with_config_output(text),
     };
-    let theirs = theirs.project().and_then(|project| theirs.calls(&project));
+    let theirs = theirs
+        .project()
+        .and_then(|project| theirs.planned_engine_calls(&project));
     // Compare only the reason: line numbers in the errors may differ.
     let reason = |error: &String| error.rsplit(": ").next().unwrap_or_default().to_owned();
     match (&ours, &theirs) {

@@ -10,7 +10,7 @@ use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package
 const PYTHON: &str = "/usr/bin/python3";
 const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
 /// Pinned versions of the latest docker-py and its dependencies.
-const PINS: &[&str] = &[
+const PINNED_PACKAGES: &[&str] = &[
     "docker==7.1.0",
     "requests==2.32.3",
     "urllib3==2.2.3",
@@ -27,7 +27,7 @@ pub(crate) fn latest_docker_py() -> PathBuf {
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
             .arg(dir)
-            .args(PINS);
+            .args(PINNED_PACKAGES);
         pip
     })
 }

@@ -15,7 +15,7 @@ use crate::network::in_own_network;
 use crate::programs::{
     ETCD_SOURCES, SHORT_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode, source_path,
 };
-use crate::server::{Server, is_reference};
+use crate::server::{Server, is_testing_real_etcd};
 
 /// Regex that selects the v3 API tests.
 const V3_TEST_PATTERN: &str = "^Test(CtlV3|V3|Issue6361)";
@@ -52,11 +52,11 @@ impl Suites {
 }
 
 /// The tests that are expected to fail on the server under test.
-fn exceptions() -> BTreeSet<String> {
+fn expected_failures() -> BTreeSet<String> {
     let text = fs::read_to_string(source_path("etcd-e2e/exceptions.txt")).unwrap();
     let applicable = text
         .split("\n\n")
-        .filter(|paragraph| !is_reference() || paragraph.contains(FAILS_ON_ETCD_MARKER));
+        .filter(|paragraph| !is_testing_real_etcd() || paragraph.contains(FAILS_ON_ETCD_MARKER));
     let lines = applicable.flat_map(str::lines);
     let names = lines.filter(|line| !line.starts_with('#'));
     names.map(str::to_owned).collect()
@@ -70,7 +70,7 @@ fn run_test(suites: &Suites, name: &str) -> CommandOutput {
     for dir in [&programs, &work_dir] {
         fs::create_dir_all(dir).unwrap();
     }
-    let etcd = if is_reference() {
+    let etcd = if is_testing_real_etcd() {
         "/usr/bin/etcd".into()
     } else {
         source_path("etcd-e2e/etcd")
@@ -147,7 +147,7 @@ fn etcds_own_end_to_end_tests_pass() {
     let names: Vec<&str> = listed.ok().lines().collect();
     assert!(names.len() >= filter.map_or(EXPECTED_TEST_COUNT, |_| 1), "{names:?}");
 
-    let exceptions = exceptions();
+    let exceptions = expected_failures();
     let failed = run_and_collect_failures(&suites, &names, &exceptions);
     println!("{} of {} tests passed", names.len() - failed.len(), names.len());
     let expected = names.into_iter().filter(|name| exceptions.contains(*name));

@@ -13,7 +13,7 @@ use crate::server::Server;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Runs an `etcdctl check` command and returns its PASS and FAIL lines.
-fn verdicts(etcdctl: &Etcdctl, line: &str) -> String {
+fn run_etcdctl_check(etcdctl: &Etcdctl, line: &str) -> String {
     let finished = run(&mut etcdctl.command(line), CHECK_TIMEOUT);
     let output = finished.stdout + &finished.stderr;
     // A progress bar may precede the result on the same line.
@@ -42,8 +42,8 @@ fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
             ),
         ] {
             let (berth_result, etcd_result) = std::thread::scope(|scope| {
-                let etcd_thread = scope.spawn(|| verdicts(&theirs, line));
-                (verdicts(&ours, line), etcd_thread.join().unwrap())
+                let etcd_thread = scope.spawn(|| run_etcdctl_check(&theirs, line));
+                (run_etcdctl_check(&ours, line), etcd_thread.join().unwrap())
             });
             println!("{line}\n  berth: {berth_result}\n  etcd:  {etcd_result}");
             // Maximum latency depends on the machine, so it is only printed. Throughput is not asserted if

@@ -51,11 +51,11 @@ impl Ctl<'_> {
 }
 
 /// Runs a test with each etcdctl implementation, each against its own server.
-fn with_both(test: impl Fn(&Ctl<'_>) + Send + Sync) {
-    with_both_at(PORT, test);
+fn with_each_etcdctl(test: impl Fn(&Ctl<'_>) + Send + Sync) {
+    with_each_etcdctl_on_port(PORT, test);
 }
 
-fn with_both_at(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
+fn with_each_etcdctl_on_port(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
     require_package("/usr/bin/etcdctl", "etcd-client");
     in_own_network(|| {
         for program in PROGRAMS {
@@ -72,7 +72,7 @@ fn with_both_at(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
 
 #[test]
 fn read_and_connection_options() {
-    with_both(|ctl| {
+    with_each_etcdctl(|ctl| {
         ctl.ok(&["set", "/d/b", "1"]);
         ctl.ok(&["set", "/d/a", "2"]);
         let url = ctl.server.url();
@@ -109,7 +109,7 @@ fn read_and_connection_options() {
 
 #[test]
 fn users_roles_and_auth() {
-    with_both(|ctl| {
+    with_each_etcdctl(|ctl| {
         assert_eq!(ctl.run_with_input(&["user", "add", "root"], "pw\n").code, 0);
         ctl.ok(&["user", "add", "alice:one"]);
         ctl.ok(&["role", "add", "app"]);
@@ -150,7 +150,7 @@ fn users_roles_and_auth() {
 
 #[test]
 fn long_running_commands_keep_running() {
-    with_both(|ctl| {
+    with_each_etcdctl(|ctl| {
         let index = |args: &[&str]| {
             let text = ctl.ok(&[&["-o", "json"], args].concat());
             let json: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -190,7 +190,7 @@ fn long_running_commands_keep_running() {
 }
 
 /// Runs `etcdctl` with `/etc/resolv.conf` pointing at the test's DNS server.
-fn with_resolver(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
+fn run_with_test_dns(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
     let dir = ctl.server.dir();
     std::fs::write(dir.join("resolv.conf"), "nameserver 127.0.0.1\noptions attempts:1\n").unwrap();
     let script = "mount --bind resolv.conf /etc/resolv.conf && exec \"$@\"";
@@ -203,13 +203,13 @@ fn with_resolver(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
 
 #[test]
 fn discovers_members_via_dns_srv() {
-    with_both_at(NON_DEFAULT_PORT, |ctl| {
+    with_each_etcdctl_on_port(NON_DEFAULT_PORT, |ctl| {
         ctl.ok(&["--endpoints", &ctl.server.url(), "set", "/k", "found"]);
         let own = SocketAddr::from(([127, 0, 0, 1], 53));
         let dns = Dns::start_at(own, srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]));
-        let found = with_resolver(ctl, &["-D", "example.test", "--insecure-discovery", "get", "/k"]);
+        let found = run_with_test_dns(ctl, &["-D", "example.test", "--insecure-discovery", "get", "/k"]);
         assert_eq!((found.code, found.stdout.trim_end()), (0, "found"), "{}", found.stderr);
-        let found = with_resolver(
+        let found = run_with_test_dns(
             ctl,
             &[
                 "--discovery-srv",
@@ -222,10 +222,10 @@ fn discovers_members_via_dns_srv() {
         assert!(found.code == 0 && found.stdout.contains("isLeader=true"), "{found:?}");
         assert!(dns.query_count() > 0);
         // Discovered non-TLS endpoints are used only with `--insecure-discovery`.
-        let refused = with_resolver(ctl, &["-D", "example.test", "get", "/k"]);
+        let refused = run_with_test_dns(ctl, &["-D", "example.test", "get", "/k"]);
         let expected = "ignoring discovered insecure endpoint \"http://localhost";
         assert!(refused.code != 0 && refused.stderr.contains(expected), "{refused:?}");
-        let unknown = with_resolver(ctl, &["-D", "elsewhere.test", "--insecure-discovery", "get", "/k"]);
+        let unknown = run_with_test_dns(ctl, &["-D", "elsewhere.test", "--insecure-discovery", "get", "/k"]);
         assert!(unknown.code != 0 && !unknown.stderr.is_empty(), "{unknown:?}");
     });
 }

@@ -126,7 +126,7 @@ fn projects_are_the_same_from_every_host_with_each_client() {
 }
 
 /// A Compose file with ten services constrained to `host1`, two networks, a volume and a published port.
-fn placed_project(version: u8) -> String {
+fn constrained_compose_file(version: u8) -> String {
     let mut file = "networks: {front: {}, back: {}}\nvolumes: {data: {}}\nservices:\n".to_owned();
     for number in 0..10 {
         let more = match number {
@@ -152,7 +152,7 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
         let compose = |args: &[&str]| project.compose(&hosts, client, 0, args);
         // On the second `up`, the replacement for s0 needs the port that the old s0 still holds.
         for version in [1, 2] {
-            project.write(&placed_project(version));
+            project.write(&constrained_compose_file(version));
             compose(&["up", "-d"]);
             assert_eq!(target_host.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
             let output = compose(&[

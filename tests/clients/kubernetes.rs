@@ -229,7 +229,7 @@ impl Workload {
         }
     }
 
-    fn wait_for_more(&self) {
+    fn wait_for_more_objects(&self) {
         let count = || self.created.lock().unwrap().len();
         let expected = count() + OBJECTS_PER_PHASE;
         until("more objects", LONG_TIMEOUT * 2, || (count() >= expected).then_some(()));
@@ -251,10 +251,10 @@ fn write_and_kill(members: &mut Members, since: &str) -> Workload {
             scope.spawn(move || workload.write(writer));
         }
         for round in 0..KILL_COUNT {
-            workload.wait_for_more();
+            workload.wait_for_more_objects();
             let victim = (members.leader() + round % 2) % 3;
             members.kill(victim);
-            workload.wait_for_more();
+            workload.wait_for_more_objects();
             members.restart(&[victim]);
         }
     });

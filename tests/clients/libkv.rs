@@ -14,14 +14,14 @@ const SUITE: &str = "/usr/share/gocode/src/github.com/docker/libkv/store/etcd/et
 const SUITE_PORT: u16 = 4001;
 
 /// Builds libkv's test binary and returns its path.
-pub(crate) fn suite() -> PathBuf {
+pub(crate) fn build_libkv_tests() -> PathBuf {
     build_go_tests("libkv", Path::new(SUITE).parent().unwrap(), &[])
 }
 
 #[test]
 fn libkv_passes_its_own_suite() {
     require_package(SUITE, "golang-github-docker-libkv-dev");
-    let suite = suite();
+    let suite = build_libkv_tests();
     in_own_network(|| {
         let server = Server::start_on(SUITE_PORT);
         let mut suite = clean_command(&suite, server.dir());

@@ -6,7 +6,7 @@ use std::path::Path;
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, until};
 
 use crate::programs::LONG_TIMEOUT;
-use crate::server::{form_request, is_reference};
+use crate::server::{form_request, is_testing_real_etcd};
 
 const CLUSTER_SIZE: usize = 3;
 
@@ -14,12 +14,12 @@ const CLUSTER_SIZE: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Members {
     // Declared before `scratch`, so the processes stop before their files are deleted.
-    program: Program,
+    program: ClusterImplementation,
     scratch: Scratch,
 }
 
 #[derive(Debug)]
-enum Program {
+enum ClusterImplementation {
     Berth(Cluster),
     Etcd(EtcdCluster),
 }
@@ -28,11 +28,11 @@ impl Members {
     /// Starts the members and waits until all are healthy.
     pub(crate) fn start() -> Self {
         let scratch = Scratch::new();
-        let program = if is_reference() {
-            Program::Etcd(EtcdCluster::start(&scratch, CLUSTER_SIZE))
+        let program = if is_testing_real_etcd() {
+            ClusterImplementation::Etcd(EtcdCluster::start(&scratch, CLUSTER_SIZE))
         } else {
             let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
-            Program::Berth(Cluster::start(
+            ClusterImplementation::Berth(Cluster::start(
                 &berth,
                 &scratch,
                 CLUSTER_SIZE,
@@ -46,8 +46,8 @@ impl Members {
 
     fn address(&self, at: usize) -> SocketAddr {
         match &self.program {
-            Program::Berth(cluster) => cluster.client(at),
-            Program::Etcd(cluster) => cluster.client(at),
+            ClusterImplementation::Berth(cluster) => cluster.client(at),
+            ClusterImplementation::Etcd(cluster) => cluster.client(at),
         }
     }
 
@@ -70,16 +70,16 @@ impl Members {
     /// Waits for a leader.
     pub(crate) fn leader(&self) -> usize {
         match &self.program {
-            Program::Berth(cluster) => cluster.leader(),
-            Program::Etcd(cluster) => cluster.leader(),
+            ClusterImplementation::Berth(cluster) => cluster.leader(),
+            ClusterImplementation::Etcd(cluster) => cluster.leader(),
         }
     }
 
     /// Kills a member with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         match &mut self.program {
-            Program::Berth(cluster) => cluster.kill(at),
-            Program::Etcd(cluster) => cluster.kill(at),
+            ClusterImplementation::Berth(cluster) => cluster.kill(at),
+            ClusterImplementation::Etcd(cluster) => cluster.kill(at),
         }
     }
 
@@ -87,8 +87,8 @@ impl Members {
     pub(crate) fn restart(&mut self, killed: &[usize]) {
         for at in killed {
             match &mut self.program {
-                Program::Berth(cluster) => cluster.restart(*at),
-                Program::Etcd(cluster) => cluster.restart(*at),
+                ClusterImplementation::Berth(cluster) => cluster.restart(*at),
+                ClusterImplementation::Etcd(cluster) => cluster.restart(*at),
             }
         }
         killed.iter().for_each(|at| self.wait_healthy(*at));

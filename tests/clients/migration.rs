@@ -7,7 +7,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, request, rounds, run, until};
+use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, request, run, short_or_full, until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -224,7 +224,7 @@ fn assert_round_trip(release: &EtcdRelease) {
     let (_process, etcd) = release.start(&scratch.join("old"), 2379);
     etcd.grant(7, 600);
     etcd.grant(8, 700);
-    etcd.churn(1, rounds(20, 400));
+    etcd.churn(1, short_or_full(20, 400));
     let uncompacted = migrate_by_snapshot(&etcd, &[], &scratch.join("whole"));
     let uncompacted = release.client(uncompacted.address());
     assert_same(&etcd, &uncompacted, 1);

@@ -15,7 +15,7 @@ const NPM: &str = "/usr/bin/npm";
 const PINNED_PACKAGE: &str = "node-etcd@7.0.0";
 
 /// Installs node-etcd and returns its directory.
-pub(crate) fn library() -> PathBuf {
+pub(crate) fn install_node_etcd() -> PathBuf {
     install_once("node-etcd-7.0.0", |dir| {
         let mut npm = Command::new(NPM);
         npm.args([
@@ -35,7 +35,7 @@ pub(crate) fn library() -> PathBuf {
 fn run_script(name: &str) {
     require_package(NODE, "nodejs");
     require_package(NPM, "npm");
-    let library = library();
+    let library = install_node_etcd();
     in_own_network(|| {
         let server = Server::start();
         let mut node = clean_command(NODE, server.dir());

@@ -28,7 +28,7 @@ pub(crate) const FAILOVER_MARGIN: Duration = Duration::from_secs(LOOP_WAIT_SECS 
 const NODE_INIT_SCRIPT: &str = "mount -t tmpfs none /dev/shm && runuser -u nobody -- /usr/bin/patroni \"$0\"; exit $?";
 
 /// The `bin` directory of the installed PostgreSQL, of any version.
-pub(crate) fn postgresql() -> PathBuf {
+pub(crate) fn postgresql_bin_dir() -> PathBuf {
     require_package("/usr/bin/patroni", "patroni");
     let mut versions: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -228,7 +228,7 @@ pub(crate) fn expect_promotion_and_rejoin(programs: &Path, first: &mut Node, sec
 #[test]
 fn patroni_fails_over_when_the_leader_dies() {
     require_package("/usr/lib/python3/dist-packages/etcd/client.py", "python3-etcd");
-    let programs = postgresql();
+    let programs = postgresql_bin_dir();
     in_own_network(|| {
         let server = Server::start();
         // PostgreSQL's unprivileged user must be able to traverse this directory.
@@ -253,7 +253,7 @@ fn patroni_fails_over_when_the_leader_dies() {
         );
         assert!(took <= limit, "the fail-over took {took:?}, more than {limit:?}");
         expect_promotion_and_rejoin(&programs, &mut first, &mut second);
-        expect_list(&server, &first, &second);
+        assert_patronictl_roles(&server, &first, &second);
     });
 }
 
@@ -316,7 +316,7 @@ fn next_event(server: &Server, index: &mut u64) -> Value {
 }
 
 /// Checks the roles shown by `patronictl list`.
-pub(crate) fn expect_list(server: &Server, first: &Node, second: &Node) {
+pub(crate) fn assert_patronictl_roles(server: &Server, first: &Node, second: &Node) {
     let mut patronictl = clean_command("/usr/bin/patronictl", server.dir());
     patronictl
         .arg("-c")

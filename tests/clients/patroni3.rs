@@ -10,7 +10,8 @@ use berth_harness::until;
 use crate::etcdctl3::{Etcdctl, etcdctl_3_4, wait_for};
 use crate::network::in_own_network;
 use crate::patroni::{
-    FAILOVER_MARGIN, LOOP_WAIT_SECS, TTL, expect_list, expect_promotion_and_rejoin, postgresql, start_pair,
+    FAILOVER_MARGIN, LOOP_WAIT_SECS, TTL, assert_patronictl_roles, expect_promotion_and_rejoin, postgresql_bin_dir,
+    start_pair,
 };
 use crate::programs::SHORT_TIMEOUT;
 use crate::server::Server;
@@ -19,7 +20,7 @@ const LEADER_KEY: &str = "/service/demo/leader";
 
 #[test]
 fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
-    let (programs, etcdctl) = (postgresql(), etcdctl_3_4());
+    let (programs, etcdctl) = (postgresql_bin_dir(), etcdctl_3_4());
     in_own_network(|| {
         let server = Server::start();
         let etcdctl = Etcdctl::new(&etcdctl, &server.url(), server.dir());
@@ -57,6 +58,6 @@ fn patroni_with_etcd3_fails_over_when_the_leader_dies() {
         );
 
         expect_promotion_and_rejoin(&programs, &mut first, &mut second);
-        expect_list(&server, &first, &second);
+        assert_patronictl_roles(&server, &first, &second);
     });
 }

@@ -12,16 +12,16 @@ use crate::server::{PORT, Server};
 
 const PYTHON: &str = "/usr/bin/python3";
 /// Pinned versions of python-etcd and its dependencies.
-const PINS: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.6.1"];
+const PINNED_PACKAGES: &[&str] = &["python-etcd==0.4.5", "urllib3==1.26.18", "dnspython==2.6.1"];
 
 /// Installs python-etcd and returns its directory.
-pub(crate) fn library() -> PathBuf {
+pub(crate) fn install_python_etcd() -> PathBuf {
     install_once("python-etcd-0.4.5", |dir| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
             .arg(dir)
-            .args(PINS);
+            .args(PINNED_PACKAGES);
         pip
     })
 }
@@ -29,7 +29,7 @@ pub(crate) fn library() -> PathBuf {
 fn run_v2_script(name: &str) {
     require_package(PYTHON, "python3");
     require_package("/usr/bin/pip3", "python3-pip");
-    let library = library();
+    let library = install_python_etcd();
     run_script(name, &library);
 }
 

@@ -11,7 +11,7 @@ use crate::programs::{LONG_TIMEOUT, cache_dir, clean_command, install, source_pa
 use crate::server::Server;
 
 /// Builds the client, unless it is up to date.
-pub(crate) fn program() -> PathBuf {
+pub(crate) fn build_client() -> PathBuf {
     let target = cache_dir("rust-etcd");
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut cargo = Command::new(program);
@@ -29,7 +29,7 @@ pub(crate) fn program() -> PathBuf {
 
 #[test]
 fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
-    let program = program();
+    let program = build_client();
     in_own_network(|| {
         let server = Server::start();
         let mut client = clean_command(&program, server.dir());

@@ -11,7 +11,7 @@ pub(crate) const PORT: u16 = 2379;
 const PEER_PORT: u16 = 23_800;
 
 /// Whether the tests run against real etcd instead of Berth.
-pub(crate) fn is_reference() -> bool {
+pub(crate) fn is_testing_real_etcd() -> bool {
     std::env::var_os("REFERENCE").is_some()
 }
 
@@ -19,12 +19,12 @@ pub(crate) fn is_reference() -> bool {
 #[derive(Debug)]
 pub(crate) struct Server {
     // Declared before `scratch`, so the process stops before its files are deleted.
-    program: Program,
+    program: ServerImplementation,
     scratch: Scratch,
 }
 
 #[derive(Debug)]
-enum Program {
+enum ServerImplementation {
     Berth(Store),
     Etcd(Etcd),
 }
@@ -38,12 +38,12 @@ impl Server {
     /// Starts the server on `port`.
     pub(crate) fn start_on(port: u16) -> Self {
         let scratch = Scratch::new();
-        let program = if is_reference() {
-            Program::Etcd(Etcd::start_at(&scratch, port, PEER_PORT))
+        let program = if is_testing_real_etcd() {
+            ServerImplementation::Etcd(Etcd::start_at(&scratch, port, PEER_PORT))
         } else {
             let berth = Berth::new(env!("CARGO_BIN_EXE_berth"));
             let listen = format!("127.0.0.1:{port}");
-            Program::Berth(Store::start_at(&berth, &scratch.join("store"), &listen, &[]))
+            ServerImplementation::Berth(Store::start_at(&berth, &scratch.join("store"), &listen, &[]))
         };
         Self { program, scratch }
     }
@@ -51,8 +51,8 @@ impl Server {
     /// The server's client address.
     pub(crate) fn address(&self) -> SocketAddr {
         match &self.program {
-            Program::Berth(store) => store.address(),
-            Program::Etcd(etcd) => etcd.address(),
+            ServerImplementation::Berth(store) => store.address(),
+            ServerImplementation::Etcd(etcd) => etcd.address(),
         }
     }
 

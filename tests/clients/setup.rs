@@ -10,12 +10,12 @@ fn clients_are_installed() {
         debian13::debian13_clients_dir(),
         docker_py::latest_docker_py(),
         etcdctl3::etcdctl_3_5(),
-        libkv::suite(),
+        libkv::build_libkv_tests(),
         migration::etcd_3_5_dir(),
-        node::library(),
+        node::install_node_etcd(),
         projects::debian_base(),
-        python::library(),
-        rust_crate::program(),
+        python::install_python_etcd(),
+        rust_crate::build_client(),
     ];
     if is_full_run() {
         paths.extend([debian13::latest_clients_dir(), kubernetes::binaries_dir()]);

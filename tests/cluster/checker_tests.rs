@@ -5,7 +5,7 @@ use berth_checker::{Call, CallResult, RegisterValue};
 use crate::history::{Event, History, Lease, RecordedRequest, WatchLog};
 use crate::replay::Observation;
 
-fn cell(value: u64, modified: u64) -> RegisterValue {
+fn register_value(value: u64, modified: u64) -> RegisterValue {
     RegisterValue { value, modified }
 }
 
@@ -44,7 +44,7 @@ fn valid_history() -> History {
         ..event(index, value, None)
     };
     let expiry = Event {
-        prev: Some(cell(9, 8)),
+        prev: Some(register_value(9, 8)),
         ..lease(9, "expire", None)
     };
     let observations = vec![
@@ -55,9 +55,9 @@ fn valid_history() -> History {
     ];
     let events = vec![
         (15, event(4, Some(1), None)),
-        (25, event(5, Some(2), Some(cell(1, 4)))),
-        (45, event(6, Some(3), Some(cell(2, 5)))),
-        (55, event(7, None, Some(cell(3, 6)))),
+        (25, event(5, Some(2), Some(register_value(1, 4)))),
+        (45, event(6, Some(3), Some(register_value(2, 5)))),
+        (55, event(7, None, Some(register_value(3, 6)))),
         (100, lease(8, "set", Some(9))),
         (2_200_000, expiry),
     ];
@@ -75,8 +75,8 @@ fn valid_history() -> History {
     History {
         requests: vec![
             completed_request(10, 20, Call::Set(1), done(4, None)),
-            completed_request(21, 30, Call::Set(2), done(5, Some(cell(1, 4)))),
-            completed_request(31, 35, Call::Read, CallResult::Found(cell(2, 5))),
+            completed_request(21, 30, Call::Set(2), done(5, Some(register_value(1, 4)))),
+            completed_request(31, 35, Call::Read, CallResult::Found(register_value(2, 5))),
             unacknowledged(40, Call::Set(3)),
             unacknowledged(50, Call::Delete),
             completed_request(60, 70, Call::Read, CallResult::Missing),
@@ -97,7 +97,7 @@ fn valid_history() -> History {
 fn observation(invoke: u64, index: u64, quorum: bool, key: Option<&str>, shown: &[(&str, u64, u64)]) -> Observation {
     let cells = shown
         .iter()
-        .map(|(key, value, modified)| ((*key).to_owned(), cell(*value, *modified)));
+        .map(|(key, value, modified)| ((*key).to_owned(), register_value(*value, *modified)));
     Observation {
         invoke,
         index,
@@ -204,11 +204,11 @@ fn injected_violations_are_detected() {
     );
     assert_detected(|history| history.requests[1].call = Call::Set(8), "acknowledged was");
     assert_detected(
-        |history| history.requests[2].outcome = Some((35, CallResult::Found(cell(1, 4)))),
+        |history| history.requests[2].outcome = Some((35, CallResult::Found(register_value(1, 4)))),
         "are not linearizable",
     );
     assert_detected(
-        |history| history.requests[5].outcome = Some((70, CallResult::Found(cell(4, 6)))),
+        |history| history.requests[5].outcome = Some((70, CallResult::Found(register_value(4, 6)))),
         "are not linearizable",
     );
     assert_detected(
@@ -272,7 +272,7 @@ fn events_without_a_request_are_detected() {
 #[test]
 fn event_gaps_and_wrong_previous_values_are_detected() {
     assert_detected(
-        |history| edit_events(history, |events| events[2].1.prev = Some(cell(1, 4))),
+        |history| edit_events(history, |events| events[2].1.prev = Some(register_value(1, 4))),
         "came after",
     );
     assert_detected(

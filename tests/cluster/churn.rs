@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Lan, Response, Scratch, need_root, request_within, rounds, until};
+use berth_harness::{Cluster, Lan, Response, Scratch, need_root, request_within, short_or_full, until};
 use serde_json::Value;
 
 use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick, sleep_ms};
-use crate::recorder::{Recording, check, record_history};
+use crate::recorder::{Recording, assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Cluster size before and after each membership change.
@@ -36,7 +36,7 @@ impl ChurnFixture<'_> {
         self.recording.as_ref().unwrap()
     }
 
-    fn others(&self, victim: usize) -> Vec<usize> {
+    fn other_members(&self, victim: usize) -> Vec<usize> {
         let present = self.cluster.current_members().into_iter();
         present.filter(|at| *at != victim).collect()
     }
@@ -90,7 +90,7 @@ impl ChurnFixture<'_> {
     fn remove_isolated_and_restart(&mut self, victim: usize, time: u64) {
         let departure = self.recording().mark_departure(self.cluster.client(victim));
         self.lan.isolate(self.hosts[victim]);
-        self.remove(&self.others(victim), victim);
+        self.remove(&self.other_members(victim), victim);
         self.cluster.kill(victim);
         self.lan.heal();
         sleep_ms(time);
@@ -107,7 +107,9 @@ impl ChurnFixture<'_> {
             .map(|at| self.hosts[*at])
             .collect();
         let host = (0..HOSTS).find(|host| !taken.contains(host)).expect("a free host");
-        let at = self.cluster.prepare_at(self.scratch, self.lan.member_endpoint(host));
+        let at = self
+            .cluster
+            .prepare_member_at(self.scratch, self.lan.member_endpoint(host));
         self.hosts.push(host);
         let (url, name) = (self.url(at), self.cluster.members()[at].name.clone());
         let body = format!("{{\"peerURLs\":[\"{url}\"]}}");
@@ -146,22 +148,22 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
         0 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
             // Try the leader itself first, then the others, because it may exit before responding.
-            let through: Vec<usize> = [leader].into_iter().chain(fixture.others(leader)).collect();
+            let through: Vec<usize> = [leader].into_iter().chain(fixture.other_members(leader)).collect();
             fixture.remove(&through, leader);
             fixture.wait_for_removed_exit(leader, departure);
-            fixture.join(&fixture.others(leader), |_| ());
+            fixture.join(&fixture.other_members(leader), |_| ());
             "removal of the leader through itself"
         }
         1 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
-            fixture.remove(&fixture.others(leader), leader);
+            fixture.remove(&fixture.other_members(leader), leader);
             fixture.wait_for_removed_exit(leader, departure);
-            fixture.join(&fixture.others(leader), |_| ());
+            fixture.join(&fixture.other_members(leader), |_| ());
             "removal of the leader through another"
         }
         2 => {
             remove_dead_member(fixture, victim);
-            fixture.join(&fixture.others(victim), |_| ());
+            fixture.join(&fixture.other_members(victim), |_| ());
             "replacement of a dead member"
         }
         3 => {
@@ -170,7 +172,7 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
                 sleep_ms(time);
                 fixture.cluster.restart(leader);
             });
-            let through: Vec<usize> = [new].into_iter().chain(fixture.others(victim)).collect();
+            let through: Vec<usize> = [new].into_iter().chain(fixture.other_members(victim)).collect();
             let departure = fixture.recording().mark_departure(fixture.cluster.client(victim));
             fixture.remove(&through, victim);
             fixture.wait_for_removed_exit(victim, departure);
@@ -179,21 +181,21 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
         4 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
             fixture.lan.isolate(fixture.hosts[leader]);
-            fixture.remove(&fixture.others(leader), leader);
+            fixture.remove(&fixture.other_members(leader), leader);
             sleep_ms(time);
             fixture.lan.heal();
             fixture.wait_for_removed_exit(leader, departure);
-            fixture.join(&fixture.others(leader), |_| ());
+            fixture.join(&fixture.other_members(leader), |_| ());
             "removal of a leader that is cut off"
         }
         5 => {
             fixture.remove_isolated_and_restart(victim, time);
-            fixture.join(&fixture.others(victim), |_| ());
+            fixture.join(&fixture.other_members(victim), |_| ());
             "return of a member that was removed while it was cut off"
         }
         _ => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(victim));
-            let through = fixture.others(victim);
+            let through = fixture.other_members(victim);
             fixture.remove(&through, victim);
             fixture.wait_for_removed_exit(victim, departure);
             fixture.join(&through, |fixture| {
@@ -211,7 +213,7 @@ fn remove_dead_member(fixture: &mut ChurnFixture<'_>, victim: usize) {
     let address = fixture.cluster.client(victim);
     let departure = fixture.recording().mark_departure(address);
     fixture.cluster.kill(victim);
-    fixture.remove(&fixture.others(victim), victim);
+    fixture.remove(&fixture.other_members(victim), victim);
     fixture.cluster.mark_removed(victim);
     fixture.recording().remove_member(address, departure);
 }
@@ -219,7 +221,7 @@ fn remove_dead_member(fixture: &mut ChurnFixture<'_>, victim: usize) {
 #[test]
 fn membership_changes_survive_other_faults() {
     need_root();
-    let time = Duration::from_secs(env_or("BERTH_FAULT_SECONDS", rounds(4, 8)));
+    let time = Duration::from_secs(env_or("BERTH_FAULT_SECONDS", short_or_full(4, 8)));
     let seed = env_or("BERTH_FAULT_SEED", 3);
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, HOSTS);
@@ -252,7 +254,7 @@ fn membership_changes_survive_other_faults() {
             }
         });
         println!("seed {seed}: {changes:?}, {faults:?}");
-        check(&history, &fixture.cluster);
+        assert_history_consistent(&history, &fixture.cluster);
         assert_eq!(fixture.cluster.current_members().len(), usize::from(CLUSTER_SIZE));
     });
 }

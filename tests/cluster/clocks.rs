@@ -4,9 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Berth, Cluster, Scratch, need_root, rounds, until};
+use berth_harness::{Berth, Cluster, Scratch, need_root, short_or_full, until};
 
-use crate::recorder::{check, record_history};
+use crate::recorder::{assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of times the leader is killed and restarted with a different clock offset.
@@ -16,7 +16,7 @@ const FULL_RUN_CLOCK_JUMPS: usize = 5;
 const MAX_OFFSET_SECS: u64 = 3_000_000;
 
 /// Wraps the binary in a script that applies the clock offset from a per-member file at each start.
-fn with_clocks(scratch: &Scratch) -> Berth {
+fn berth_with_clock_offsets(scratch: &Scratch) -> Berth {
     let path = scratch.join("clocked");
     let offsets = scratch.join("offset");
     let text = format!(
@@ -42,12 +42,12 @@ fn clock_jumps_do_not_expire_leases_early() {
     for member in 0..3 {
         set_clock(&scratch, member, prng.below(MAX_OFFSET_SECS));
     }
-    let berth = with_clocks(&scratch);
+    let berth = berth_with_clock_offsets(&scratch);
     let mut cluster = Cluster::start(&berth, &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let history = record_history(&clients, 4, |_| {
-        for jump in 0..rounds(CLOCK_JUMPS, FULL_RUN_CLOCK_JUMPS) {
+        for jump in 0..short_or_full(CLOCK_JUMPS, FULL_RUN_CLOCK_JUMPS) {
             let deadline = Instant::now() + Duration::from_millis(800);
             until("a moment", Duration::from_secs(10), || {
                 (Instant::now() >= deadline).then_some(())
@@ -61,5 +61,5 @@ fn clock_jumps_do_not_expire_leases_early() {
             cluster.wait_all_healthy();
         }
     });
-    check(&history, &cluster);
+    assert_history_consistent(&history, &cluster);
 }

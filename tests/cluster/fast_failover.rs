@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Scratch, request_within, rounds, until};
+use berth_harness::{Cluster, Scratch, request_within, short_or_full, until};
 
 use crate::berth;
 
@@ -12,8 +12,8 @@ const LONG_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "100", "--electi
 /// Maximum write outage after a kill: well below the election timeout, well above the failover time on a busy machine.
 const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
 /// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
-const KILLS: usize = 2;
-const FULL_RUN_KILLS: usize = 20;
+const LEADER_KILL_COUNT: usize = 2;
+const FULL_RUN_LEADER_KILL_COUNT: usize = 20;
 /// A write in flight to a dying leader gets no response. After this timeout it is retried on another member.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -42,7 +42,7 @@ fn killed_leader_is_replaced_well_before_election_timeout() {
     let scratch = Scratch::new();
     let mut cluster = start(&scratch);
     let mut gaps = Vec::new();
-    for _ in 0..rounds(KILLS, FULL_RUN_KILLS) {
+    for _ in 0..short_or_full(LEADER_KILL_COUNT, FULL_RUN_LEADER_KILL_COUNT) {
         let leader = cluster.leader();
         cluster.kill(leader);
         let killed = Instant::now();

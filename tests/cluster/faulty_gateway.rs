@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use berth_harness::{Cluster, Response, Scratch, Stream, is_full_run, request_within, until};
 use serde_json::{Value, json};
 
-use crate::recorder::{MIN_FINAL_VALUE, REQUEST_TIMEOUT, record_history, verdict};
+use crate::recorder::{MIN_FINAL_VALUE, REQUEST_TIMEOUT, record_history, verify_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// The fault is injected at every Nth opportunity.
@@ -231,7 +231,7 @@ impl Gateway {
             return Some(self.fake_response(412, &error));
         }
         if listing && done && self.should_inject(InjectedFault::KeyHidden) {
-            return Some(without_a_key(response));
+            return Some(hide_first_listed_key(response));
         }
         let mut saved = self.saved_response.lock().ok()?;
         let repeats = plain && done && self.should_inject(InjectedFault::AnswerOfAnother)
@@ -345,7 +345,7 @@ impl Gateway {
 }
 
 /// A listing without the first of its keys.
-fn without_a_key(mut response: Response) -> Response {
+fn hide_first_listed_key(mut response: Response) -> Response {
     let mut listing = response.json();
     if let Some(nodes) = listing["node"]["nodes"].as_array_mut() {
         nodes.retain({
@@ -384,7 +384,7 @@ fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<Stri
         let end = Instant::now() + recorded_for;
         until("a moment", recorded_for * 10, || (Instant::now() >= end).then_some(()));
     });
-    verdict(&history, &cluster.clients()).map(|counts| format!("{counts:?}"))
+    verify_history(&history, &cluster.clients()).map(|counts| format!("{counts:?}"))
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const KEYS: usize = 120;
-const FLAG: &str = "--force-new-cluster";
+const FORCE_NEW_CLUSTER_FLAG: &str = "--force-new-cluster";
 
 fn put(at: SocketAddr, key: &str, value: &str) -> Option<u64> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
@@ -28,7 +28,7 @@ fn cluster_id(at: SocketAddr) -> String {
     response.header("x-etcd-cluster-id").unwrap().to_owned()
 }
 
-fn names(at: SocketAddr) -> Vec<String> {
+fn member_names(at: SocketAddr) -> Vec<String> {
     let listed = request(at, "GET", "/v2/members", &[], b"").unwrap().json();
     let members = listed["members"].as_array().unwrap().iter();
     members
@@ -37,7 +37,7 @@ fn names(at: SocketAddr) -> Vec<String> {
 }
 
 /// Writes keys through all members, waits until the survivor has the last one, and returns its index.
-fn fill(cluster: &Cluster, survivor: usize) -> u64 {
+fn populate_keys(cluster: &Cluster, survivor: usize) -> u64 {
     let mut last = 0;
     for number in 0..KEYS {
         let at = cluster.client(number % 3);
@@ -54,13 +54,13 @@ fn survivor_keeps_all_acknowledged_writes() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let last = fill(&cluster, 2);
+    let last = populate_keys(&cluster, 2);
     let before = cluster_id(cluster.client(2));
     let list = cluster.initial_cluster(2, 2);
 
     // The flag is rejected while the other members are still reachable.
     cluster.stop(2);
-    cluster.start_joining(2, &list, &[FLAG]);
+    cluster.start_joining(2, &list, &[FORCE_NEW_CLUSTER_FLAG]);
     let (code, log) = cluster.wait_exit(2);
     assert!(code == 1 && log.contains("the cluster is not lost"), "{log}");
     cluster.start_joining(2, &list, &[]);
@@ -70,14 +70,14 @@ fn survivor_keeps_all_acknowledged_writes() {
     for at in 0..3 {
         cluster.kill(at);
     }
-    cluster.start_joining(2, &list, &[FLAG]);
+    cluster.start_joining(2, &list, &[FORCE_NEW_CLUSTER_FLAG]);
     cluster.wait_healthy(2);
     let alone = cluster.client(2);
     for number in 0..KEYS {
         assert_eq!(get(alone, &format!("/k{number}")), Some(number.to_string()));
     }
     assert!(put(alone, "/new", "1").expect("a write") > last);
-    assert_eq!(names(alone), ["m2"]);
+    assert_eq!(member_names(alone), ["m2"]);
     let after = cluster_id(alone);
     assert_ne!(after, before);
 
@@ -88,7 +88,7 @@ fn survivor_keeps_all_acknowledged_writes() {
         put(cluster.client(0), "/old", "1")
     });
     assert!(put(alone, "/new", "2").is_some());
-    assert_eq!((get(alone, "/old"), names(alone).len()), (None, 1));
+    assert_eq!((get(alone, "/old"), member_names(alone).len()), (None, 1));
     assert_eq!(
         (get(cluster.client(1), "/new"), cluster_id(cluster.client(1))),
         (None, before)
@@ -108,7 +108,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     assert!(code == 1 && log.contains("this was done already"), "{log}");
     cluster.start_joining(2, &list, &[]);
     cluster.wait_healthy(2);
-    assert_eq!((names(alone).len(), cluster_id(alone)), (2, after));
+    assert_eq!((member_names(alone).len(), cluster_id(alone)), (2, after));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn flag_is_a_no_op_for_single_member_cluster() {
     let list = cluster.initial_cluster(0, 0);
     cluster.stop(0);
     for _ in 0..2 {
-        cluster.start_joining(0, &list, &[FLAG]);
+        cluster.start_joining(0, &list, &[FORCE_NEW_CLUSTER_FLAG]);
         cluster.wait_healthy(0);
         assert_eq!(get(cluster.client(0), "/k").as_deref(), Some("v"));
         assert_eq!(cluster_id(cluster.client(0)), before);
@@ -134,7 +134,14 @@ fn flag_is_rejected_for_empty_data_directory() {
     let scratch = Scratch::new();
     let data = scratch.join("nothing");
     let data = data.to_str().unwrap();
-    let refused = berth().run(&["store", "--data-dir", data, "--listen-client", "127.0.0.1:0", FLAG]);
+    let refused = berth().run(&[
+        "store",
+        "--data-dir",
+        data,
+        "--listen-client",
+        "127.0.0.1:0",
+        FORCE_NEW_CLUSTER_FLAG,
+    ]);
     assert_eq!(refused.code, 1, "{}", refused.stderr);
     assert!(
         refused.stderr.contains("holds no member of a cluster"),

@@ -104,7 +104,7 @@ pub(crate) type CheckResult<T = ()> = Result<T, String>;
 impl History {
     /// Checks all invariants and returns the first violation.
     pub(crate) fn check(&self) -> CheckResult<Counts> {
-        let union = self.union()?;
+        let union = self.merge_watch_events()?;
         self.watch_logs.iter().try_for_each(check_gaps_exceed_history)?;
         self.watches_are_complete(&union)?;
         self.acknowledged_writes_happened(&union)?;
@@ -144,11 +144,11 @@ impl History {
 
     /// The final state of the keys, if known.
     pub(crate) fn final_state(&self) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
-        self.replay(&self.union()?)
+        self.replay(&self.merge_watch_events()?)
     }
 
     /// Merges all watchers' events by index, checking that they agree and arrived once and in order.
-    fn union(&self) -> CheckResult<BTreeMap<u64, Event>> {
+    fn merge_watch_events(&self) -> CheckResult<BTreeMap<u64, Event>> {
         let mut union: BTreeMap<u64, Event> = BTreeMap::new();
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let mut last = 0;
@@ -207,7 +207,7 @@ impl History {
             let Some(event) = union.get(&modified) else {
                 return Err(format!("an acknowledged write is lost: {request:?}"));
             };
-            if (&event.key, event.value, event.prev) != (&request.key, written(request.call), prev) {
+            if (&event.key, event.value, event.prev) != (&request.key, written_value(request.call), prev) {
                 return Err(format!("acknowledged was {request:?}, the event was {event:?}"));
             }
         }
@@ -250,14 +250,14 @@ impl History {
             let (back, result) = match request.outcome {
                 Some(outcome) => outcome,
                 None if request.call == Call::Read => continue,
-                None if written(request.call).is_none() => {
+                None if written_value(request.call).is_none() => {
                     open_removals += 1;
                     continue;
                 }
                 None => {
                     let own = union
                         .values()
-                        .find(|event| event.key == key && event.value == written(request.call));
+                        .find(|event| event.key == key && event.value == written_value(request.call));
                     let Some(own) = own else { continue };
                     (
                         NEVER,
@@ -279,7 +279,7 @@ impl History {
             });
         }
         let earliest = of_key()
-            .filter(|request| request.outcome.is_none() && written(request.call).is_none())
+            .filter(|request| request.outcome.is_none() && written_value(request.call).is_none())
             .map(|request| request.invoke)
             .min();
         for event in union.values().filter(|event| event.key == key) {
@@ -306,7 +306,7 @@ impl History {
 }
 
 /// The value that a call writes.
-pub(crate) fn written(call: Call) -> Option<u64> {
+pub(crate) fn written_value(call: Call) -> Option<u64> {
     match call {
         Call::Set(value) | Call::Create(value) | Call::Update(value) | Call::Swap { value, .. } => Some(value),
         Call::Read | Call::Delete | Call::CompareDelete(_) | Call::Expire => None,

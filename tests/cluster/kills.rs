@@ -2,22 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Scratch, rounds, until};
+use berth_harness::{Cluster, Scratch, short_or_full, until};
 
 use crate::workload::under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
-const KILLS: usize = 2;
-const FULL_RUN_KILLS: usize = 10;
+const LEADER_KILL_COUNT: usize = 2;
+const FULL_RUN_LEADER_KILL_COUNT: usize = 10;
 
 /// Number of writes sent right after a leader loss; the second value applies with `BERTH_TEST_FULL`.
 const LEADER_LOSSES: usize = 2;
 const FULL_RUN_LEADER_LOSSES: usize = 8;
 
 /// Number of times the leader is paused and resumed; the second value applies with `BERTH_TEST_FULL`.
-const PAUSES: usize = 1;
-const FULL_RUN_PAUSES: usize = 3;
+const LEADER_PAUSE_COUNT: usize = 1;
+const FULL_RUN_LEADER_PAUSE_COUNT: usize = 3;
 
 /// Maximum write outage during a rolling restart. Leadership transfer takes under a second on an idle machine.
 const MAX_RESTART_WRITE_GAP: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ fn sleep_for(time: Duration) {
 
 #[test]
 fn killed_leaders_lose_no_acknowledged_write() {
-    let kills = rounds(KILLS, FULL_RUN_KILLS);
+    let kills = short_or_full(LEADER_KILL_COUNT, FULL_RUN_LEADER_KILL_COUNT);
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &["--snapshot-count", "1000"]);
     cluster.wait_all_healthy();
@@ -56,7 +56,7 @@ fn killed_leaders_lose_no_acknowledged_write() {
         }
     });
     report.check(&cluster);
-    let mut gaps = report.gaps(&timestamps);
+    let mut gaps = report.longest_write_outages(&timestamps);
     gaps.sort_unstable();
     println!(
         "{} writes acknowledged, {} quorum reads; times without a write after {kills} kills: {gaps:?}",
@@ -80,7 +80,7 @@ fn writes_not_forwarded_to_dead_leader_go_to_new_leader() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    for round in 0..rounds(LEADER_LOSSES, FULL_RUN_LEADER_LOSSES) {
+    for round in 0..short_or_full(LEADER_LOSSES, FULL_RUN_LEADER_LOSSES) {
         let leader = cluster.leader();
         let follower = (leader + 1) % 3;
         let id = cluster.id(follower, leader);
@@ -103,7 +103,7 @@ fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let report = under_load(&clients, || {
-        for _ in 0..rounds(PAUSES, FULL_RUN_PAUSES) {
+        for _ in 0..short_or_full(LEADER_PAUSE_COUNT, FULL_RUN_LEADER_PAUSE_COUNT) {
             // Wait until writes in flight to the previous leader have timed out and new ones have succeeded.
             sleep_for(crate::workload::REQUEST_TIMEOUT + Duration::from_millis(500));
             let leader = cluster.leader();
@@ -139,7 +139,7 @@ fn rolling_restart_barely_interrupts_writes() {
         }
     });
     report.check(&cluster);
-    let gaps = report.gaps(&timestamps);
+    let gaps = report.longest_write_outages(&timestamps);
     println!(
         "{} writes acknowledged; times without one while members restarted: {gaps:?}",
         report.acknowledged.len()

@@ -188,7 +188,7 @@ fn member_removed_during_startup_learns_of_its_removal() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let at = cluster.prepare(&scratch);
+    let at = cluster.prepare_member(&scratch);
     let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", cluster.members()[at].peer);
     let added = cluster.request_json(0, "POST", "/v2/members", &body).json();
     let list = cluster.initial_cluster(0, at);
@@ -210,7 +210,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     cluster.wait_all_healthy();
     let leader = cluster.leader();
     // The member is never started, so it stays a learner.
-    let at = cluster.prepare(&scratch);
+    let at = cluster.prepare_member(&scratch);
     let peer = cluster.members()[at].peer;
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
     let added = cluster.request_json(leader, "POST", "/v2/members", &body).json();

@@ -14,12 +14,12 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An etcdctl implementation: Debian's or berth's.
-struct Ctl {
+struct EtcdctlClient {
     program: PathBuf,
     url: String,
 }
 
-impl Ctl {
+impl EtcdctlClient {
     fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(&self.program);
         command
@@ -75,10 +75,11 @@ fn member_commands_match_debian_etcdctl_output() {
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(0));
-    let [real, ours] = [PathBuf::from("/usr/bin/etcdctl"), berth_symlink(&scratch, "etcdctl")].map(|program| Ctl {
-        program,
-        url: url.clone(),
-    });
+    let [real, ours] =
+        [PathBuf::from("/usr/bin/etcdctl"), berth_symlink(&scratch, "etcdctl")].map(|program| EtcdctlClient {
+            program,
+            url: url.clone(),
+        });
     let etcd = berth_symlink(&scratch, "etcd");
     let mut members = Vec::new();
     let mut outputs = Vec::new();
@@ -122,7 +123,7 @@ fn member_commands_match_debian_etcdctl_output() {
         let updated = ctl.ok(&["member", "update", &first, &first_peer]);
         assert_eq!(updated, format!("Updated member with ID {first} in cluster"));
     }
-    let taken = |ctl: &Ctl| {
+    let taken = |ctl: &EtcdctlClient| {
         let refused = ctl.run(&["member", "add", "x", &first_peer]);
         (refused.code, refused.stdout, refused.stderr)
     };
@@ -136,7 +137,7 @@ fn member_commands_match_debian_etcdctl_output() {
         assert_eq!(process.wait(TIMEOUT).code(), Some(1));
         assert!(process.output().contains("removed from the cluster permanently"));
     }
-    let again = |ctl: &Ctl| {
+    let again = |ctl: &EtcdctlClient| {
         let refused = ctl.run(&["member", "remove", &first]);
         (refused.code, refused.stdout, refused.stderr)
     };

@@ -112,7 +112,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let at = cluster.prepare(&scratch);
+    let at = cluster.prepare_member(&scratch);
     let listed = cluster.initial_cluster(0, at);
     let own = format!("m3=http://{}", cluster.members()[at].peer);
     let assert_rejected = |cluster: &mut Cluster, list: &str, more: &[&str], expected: &str| {

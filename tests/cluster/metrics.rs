@@ -13,7 +13,7 @@ fn scrape(cluster: &Cluster, at: usize) -> String {
 }
 
 /// The value of the first metric line with this prefix.
-fn value(page: &str, sample: &str) -> f64 {
+fn metric_value(page: &str, sample: &str) -> f64 {
     let line = page.lines().find(|line| line.starts_with(sample));
     let line = line.unwrap_or_else(|| panic!("no {sample} in:\n{page}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
@@ -56,7 +56,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
     }
     let metrics = scrape(&cluster, leader);
     for (sample, min) in MIN_METRIC_VALUES {
-        assert!(value(&metrics, sample) >= min, "{sample} in:\n{metrics}");
+        assert!(metric_value(&metrics, sample) >= min, "{sample} in:\n{metrics}");
     }
     // Each metric has exactly one `# TYPE` line.
     let mut names: Vec<&str> = metrics
@@ -78,13 +78,13 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         let metrics = scrape(&cluster, leader);
         let failures: f64 = ["no_leader", "no_quorum"]
             .iter()
-            .map(|reason| value(&metrics, &format!("berth_health_failures_total{{reason=\"{reason}\"}}")))
+            .map(|reason| metric_value(&metrics, &format!("berth_health_failures_total{{reason=\"{reason}\"}}")))
             .sum();
         assert!(
-            failures >= 1.0 && value(&metrics, "etcd_server_health_failures ") >= 1.0,
+            failures >= 1.0 && metric_value(&metrics, "etcd_server_health_failures ") >= 1.0,
             "{metrics}"
         );
-        (value(&metrics, "etcd_server_has_leader ") < 1.0).then_some(())
+        (metric_value(&metrics, "etcd_server_has_leader ") < 1.0).then_some(())
     });
     until("no active peers", TIMEOUT, || {
         let metrics = scrape(&cluster, leader);

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, short_or_full, until};
 
-use crate::recorder::{check, record_history};
+use crate::recorder::{assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Fault duration in milliseconds: the minimum and the maximum random addition.
@@ -126,7 +126,7 @@ fn run_nemesis(size: u8, seed: u64, time: Duration) {
             cluster.wait_all_healthy();
         });
         println!("seed {seed}, {size} members: {faults:?}");
-        check(&history, &cluster);
+        assert_history_consistent(&history, &cluster);
     });
 }
 
@@ -137,12 +137,12 @@ pub(crate) fn env_or(name: &str, default: u64) -> u64 {
 
 #[test]
 fn three_members_survive_any_order_of_faults() {
-    let time = env_or("BERTH_FAULT_SECONDS", rounds(5, 12));
+    let time = env_or("BERTH_FAULT_SECONDS", short_or_full(5, 12));
     run_nemesis(3, env_or("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
 }
 
 #[test]
 fn five_members_survive_any_order_of_faults() {
-    let time = env_or("BERTH_FAULT_SECONDS", rounds(4, 10));
+    let time = env_or("BERTH_FAULT_SECONDS", short_or_full(4, 10));
     run_nemesis(5, env_or("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
 }

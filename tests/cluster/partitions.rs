@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, short_or_full, until};
 
 use crate::nemesis::{env_or, sleep_ms};
-use crate::recorder::{check, record_history};
+use crate::recorder::{assert_history_consistent, record_history};
 use crate::workload::under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
@@ -67,15 +67,20 @@ fn sustained_packet_loss_at_leader_loses_no_writes() {
         let leader = cluster.leader();
         let history = record_history(&cluster.clients(), 13, |_| {
             lan.add_packet_loss(host_of(leader), PACKET_LOSS_PERCENT);
-            sleep_ms(env_or("BERTH_FAULT_SECONDS", rounds(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS)) * 1_000);
+            sleep_ms(
+                env_or(
+                    "BERTH_FAULT_SECONDS",
+                    short_or_full(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS),
+                ) * 1_000,
+            );
             println!("led first by {leader}, then by {:?}", cluster.current_leader());
             lan.restore_link(host_of(leader));
             cluster.wait_all_healthy();
         });
-        check(&history, &cluster);
+        assert_history_consistent(&history, &cluster);
         let counts = history.check().unwrap();
         assert!(
-            counts.acknowledged > rounds(MIN_WRITES, FULL_RUN_MIN_WRITES),
+            counts.acknowledged > short_or_full(MIN_WRITES, FULL_RUN_MIN_WRITES),
             "{counts:?}"
         );
     });

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_harness::{Cluster, Disk, Scratch, need_root, request, rounds, until};
+use berth_harness::{Cluster, Disk, Scratch, need_root, request, short_or_full, until};
 
 use crate::nemesis::sleep_ms;
-use crate::recorder::{PROBE_KEY, check, record_history};
+use crate::recorder::{PROBE_KEY, assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of power cuts, alternating between the whole cluster and one member.
@@ -16,7 +16,7 @@ const FULL_RUN_POWER_CUTS: usize = 5;
 const DISK_SIZE: u64 = 256;
 
 /// Creates a data disk for each of the three members.
-fn disks(scratch: &Scratch) -> Vec<Disk> {
+fn create_member_disks(scratch: &Scratch) -> Vec<Disk> {
     let disk = |at| {
         let (disk_dir, data) = (format!("disk{at}"), format!("m{at}"));
         Disk::new(scratch.join(&disk_dir), scratch.join(&data), DISK_SIZE)
@@ -28,14 +28,14 @@ fn disks(scratch: &Scratch) -> Vec<Disk> {
 fn power_cuts_lose_nothing_that_was_acknowledged() {
     need_root();
     let scratch = Scratch::new();
-    let mut disks = disks(&scratch);
+    let mut disks = create_member_disks(&scratch);
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "300"]].concat();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &flags);
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let mut prng = Prng::new(3, "power");
     let history = record_history(&clients, 3, |_| {
-        for cut in 0..rounds(POWER_CUTS, FULL_RUN_POWER_CUTS) {
+        for cut in 0..short_or_full(POWER_CUTS, FULL_RUN_POWER_CUTS) {
             sleep_ms(300 + prng.below(900));
             let victims: Vec<usize> = match cut % 2 {
                 0 => vec![0, 1, 2],
@@ -49,7 +49,7 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
             cluster.wait_all_healthy();
         }
     });
-    check(&history, &cluster);
+    assert_history_consistent(&history, &cluster);
     drop(cluster);
 }
 
@@ -65,13 +65,13 @@ const FULL_RUN_STALLS: usize = 8;
 fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
     need_root();
     let scratch = Scratch::new();
-    let disks = disks(&scratch);
+    let disks = create_member_disks(&scratch);
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "300"]].concat();
     let cluster = Cluster::start(&berth(), &scratch, 3, &flags);
     cluster.wait_all_healthy();
     let mut prng = Prng::new(9, "stalls");
     let history = record_history(&cluster.clients(), 9, |_| {
-        for round in 0..rounds(STALLS, FULL_RUN_STALLS) {
+        for round in 0..short_or_full(STALLS, FULL_RUN_STALLS) {
             let at = match round % 2 {
                 0 => cluster.leader(),
                 _ => usize::try_from(prng.below(3)).unwrap(),
@@ -94,7 +94,7 @@ fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
         disks[leader].unfreeze();
         cluster.wait_all_healthy();
     });
-    check(&history, &cluster);
+    assert_history_consistent(&history, &cluster);
     drop(cluster);
 }
 
@@ -102,15 +102,15 @@ fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
 fn leader_with_full_disk_steps_down_and_recovers() {
     need_root();
     let scratch = Scratch::new();
-    let _disks = disks(&scratch);
+    let _disks = create_member_disks(&scratch);
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let history = record_history(&clients, 5, |_| {
-        for _ in 0..rounds(1, 2) {
+        for _ in 0..short_or_full(1, 2) {
             let leader = cluster.leader();
             let filler = cluster.members()[leader].data.join("filler");
-            fill(&filler);
+            fill_disk(&filler);
             let other = clients[(leader + 1) % 3];
             until("a write although a disk is full", Duration::from_secs(30), || {
                 crate::workload::put(other, PROBE_KEY, "1").filter(|_| cluster.current_leader() != Some(leader))
@@ -119,7 +119,7 @@ fn leader_with_full_disk_steps_down_and_recovers() {
             cluster.wait_all_healthy();
         }
     });
-    check(&history, &cluster);
+    assert_history_consistent(&history, &cluster);
     drop(cluster);
 }
 
@@ -127,7 +127,7 @@ fn leader_with_full_disk_steps_down_and_recovers() {
 fn a_follower_whose_disk_is_full_stays_and_catches_up() {
     need_root();
     let scratch = Scratch::new();
-    let disks = disks(&scratch);
+    let disks = create_member_disks(&scratch);
     let cluster = Cluster::start(&berth(), &scratch, 3, &[]);
     cluster.wait_all_healthy();
     let (clients, leader) = (cluster.clients(), cluster.leader());
@@ -172,7 +172,7 @@ const FULL_RUN_STABLE_LEADER_SECS: u64 = 6;
 fn leader_stays_and_reads_work_when_all_disks_are_full() {
     need_root();
     let scratch = Scratch::new();
-    let disks = disks(&scratch);
+    let disks = create_member_disks(&scratch);
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let clients = cluster.clients();
@@ -198,7 +198,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
     let (started, first) = (Instant::now(), term());
     until(
         "some seconds",
-        Duration::from_secs(rounds(STABLE_LEADER_SECS, FULL_RUN_STABLE_LEADER_SECS) + 30),
+        Duration::from_secs(short_or_full(STABLE_LEADER_SECS, FULL_RUN_STABLE_LEADER_SECS) + 30),
         || {
             for at in 0..3 {
                 assert_eq!(send(at, "GET", "/kept?quorum=true", "").status, 200);
@@ -206,7 +206,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
                 let renewal = send(at, "PUT", "/kept", "refresh=true&ttl=600&prevExist=true");
                 assert_eq!(renewal.status, 200, "{}", renewal.text());
             }
-            (started.elapsed() > Duration::from_secs(rounds(STABLE_LEADER_SECS, FULL_RUN_STABLE_LEADER_SECS)))
+            (started.elapsed() > Duration::from_secs(short_or_full(STABLE_LEADER_SECS, FULL_RUN_STABLE_LEADER_SECS)))
                 .then_some(())
         },
     );
@@ -227,7 +227,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
 }
 
 /// Writes zeros until there is no space left.
-fn fill(path: &std::path::Path) {
+fn fill_disk(path: &std::path::Path) {
     let mut file = std::fs::File::create(path).unwrap();
     for size in [1 << 20, 4096, 1] {
         let block = vec![0; size];

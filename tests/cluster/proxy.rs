@@ -13,7 +13,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn local(port: u16) -> SocketAddr {
+fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
@@ -22,7 +22,7 @@ fn put(at: SocketAddr, key: &str, form: &str) -> Response {
     request(at, "PUT", &format!("/v2/keys{key}"), &kind, form.as_bytes()).unwrap()
 }
 
-fn endpoints(at: SocketAddr) -> Option<Vec<String>> {
+fn proxy_endpoints(at: SocketAddr) -> Option<Vec<String>> {
     let response = request(at, "GET", "/v2/config/local/proxy", &[], b"").ok()?;
     let mut urls: Vec<String> = response.json()["endpoints"]
         .as_array()?
@@ -34,8 +34,8 @@ fn endpoints(at: SocketAddr) -> Option<Vec<String>> {
 }
 
 /// Starts a gateway to these members, with a short member list refresh interval.
-fn gateway(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, SocketAddr) {
-    let at = local(free_port());
+fn start_proxy(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, SocketAddr) {
+    let at = loopback_address(free_port());
     let mut command = berth().command(&["proxy", "--endpoints", endpoints]);
     command
         .args(["--listen-client", &at.to_string()])
@@ -44,7 +44,7 @@ fn gateway(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, Socke
     let mut process = Process::start(&mut command, &scratch.join("gateway.log"));
     until("a gateway", TIMEOUT, || {
         assert_eq!(process.exit_status(), None, "{}", process.output());
-        self::endpoints(at)
+        self::proxy_endpoints(at)
     });
     (process, at)
 }
@@ -54,10 +54,10 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let (mut process, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
+    let (mut process, at) = start_proxy(&scratch, &format!("http://{}", cluster.client(0)), &[]);
     let mut all: Vec<String> = cluster.clients().iter().map(|at| format!("http://{at}")).collect();
     all.sort();
-    until("all members", TIMEOUT, || (endpoints(at)? == all).then_some(()));
+    until("all members", TIMEOUT, || (proxy_endpoints(at)? == all).then_some(()));
     let created = put(at, "/k", "value=1");
     assert_eq!(created.status, 201, "{}", created.text());
     assert!(created.header("x-etcd-index").is_some() && created.header("x-raft-term").is_some());
@@ -113,7 +113,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
 }
 
 /// A mock member that reports each request's headers on a channel and sends a fixed response.
-fn upstream(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
+fn start_mock_member(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
@@ -138,11 +138,11 @@ fn upstream(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<String>>)
 #[test]
 fn strips_hop_by_hop_headers_and_does_not_follow_redirects() {
     let scratch = Scratch::new();
-    let (member, seen) = upstream(
+    let (member, seen) = start_mock_member(
         "HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:1/elsewhere\r\nX-Etcd-Index: 7\r\n\
          Keep-Alive: timeout=1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
     );
-    let (_process, at) = gateway(&scratch, &format!("http://{member}"), &[]);
+    let (_process, at) = start_proxy(&scratch, &format!("http://{member}"), &[]);
     let headers = [
         ("X-Forwarded-For", "10.1.2.3"),
         ("TE", "trailers"),
@@ -181,8 +181,8 @@ fn write_with_unknown_outcome_is_not_retried() {
     let writes: [&dyn Fn(SocketAddr) -> Response; 2] = [&|at| put(at, "/k", "value=1"), &transact];
     for write in writes {
         // Both members read the request and close the connection without responding.
-        let ((one, seen_one), (two, seen_two)) = (upstream(""), upstream(""));
-        let (_process, at) = gateway(&scratch, &format!("http://{one},http://{two}"), &[]);
+        let ((one, seen_one), (two, seen_two)) = (start_mock_member(""), start_mock_member(""));
+        let (_process, at) = start_proxy(&scratch, &format!("http://{one},http://{two}"), &[]);
         let response = write(at);
         assert_eq!(response.status, 502, "{}", response.text());
         let count = seen_one.try_iter().count() + seen_two.try_iter().count();
@@ -196,7 +196,7 @@ fn read_only_allows_only_get_and_invalid_flags_are_rejected() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(1));
-    let (_process, at) = gateway(&scratch, &url, &["--read-only"]);
+    let (_process, at) = start_proxy(&scratch, &url, &["--read-only"]);
     assert_eq!(put(cluster.client(0), "/k", "value=1").status, 201);
     assert_eq!(
         request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap().status,
@@ -227,7 +227,7 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
     cluster.wait_all_healthy();
     let program = scratch.join("etcd");
     symlink(berth().program(), &program).unwrap();
-    let at = local(free_port());
+    let at = loopback_address(free_port());
     let listen = format!("http://{at}");
     let list: Vec<String> = cluster
         .members()
@@ -254,7 +254,7 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
         let mut process = start(args);
         until("the members", TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{}", process.output());
-            (endpoints(at)?.len() == 3).then_some(())
+            (proxy_endpoints(at)?.len() == 3).then_some(())
         });
         assert!(put(at, "/k", "value=1").status < 300);
         until("the members in a file", TIMEOUT, || {
@@ -272,8 +272,10 @@ fn gateway_abandons_unresponsive_member_and_closes_its_watches() {
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let (_gateway, at) = gateway(&scratch, &format!("http://{}", cluster.client(0)), &[]);
-    until("all members", TIMEOUT, || (endpoints(at)?.len() == 3).then_some(()));
+    let (_gateway, at) = start_proxy(&scratch, &format!("http://{}", cluster.client(0)), &[]);
+    until("all members", TIMEOUT, || {
+        (proxy_endpoints(at)?.len() == 3).then_some(())
+    });
     let name = |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
     let mut watch = Stream::open(at, "/v2/keys/never?wait=true");
     let used = (0..3).find(|member| name(cluster.client(*member)) == name(at)).unwrap();

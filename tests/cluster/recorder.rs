@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::history::{Counts, History, Lease, RecordedRequest, WatchLog};
 use crate::replay::{Observation, collect_keys};
-use crate::watcher::{follow, poll};
+use crate::watcher::{long_poll_key, stream_watch_events};
 
 /// Number of concurrent clients sharing the same keys.
 const CLIENTS: u64 = 5;
@@ -71,7 +71,7 @@ fn throttle(next: &mut Instant, interval: Duration) {
     *next = Instant::now() + interval;
 }
 
-pub(crate) fn cell(node: &Value) -> Option<RegisterValue> {
+pub(crate) fn parse_register_value(node: &Value) -> Option<RegisterValue> {
     Some(RegisterValue {
         value: node["value"].as_str()?.parse().ok()?,
         modified: node["modifiedIndex"].as_u64()?,
@@ -84,11 +84,11 @@ fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
         200 | 201 => {
             let outcome = response.json();
             if call == Call::Read {
-                return Some(CallResult::Found(cell(&outcome["node"]).unwrap()));
+                return Some(CallResult::Found(parse_register_value(&outcome["node"]).unwrap()));
             }
             Some(CallResult::Done {
                 modified: outcome["node"]["modifiedIndex"].as_u64().unwrap(),
-                prev: cell(&outcome["prevNode"]),
+                prev: parse_register_value(&outcome["prevNode"]),
             })
         }
         404 if response.json()["errorCode"] == 100 => Some(CallResult::Missing),
@@ -141,7 +141,7 @@ fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
 }
 
 /// The HTTP method, target and body for an operation.
-fn request_of(key: &str, call: Call) -> (&'static str, String, String) {
+fn build_http_request(key: &str, call: Call) -> (&'static str, String, String) {
     let target = format!("/v2/keys{key}");
     let condition = |compare| match compare {
         Compare::Value(value) => format!("prevValue={value}"),
@@ -214,11 +214,11 @@ impl Recording {
         let (next, left) = (Arc::new(AtomicU64::new(self.start_index + 1)), Arc::default());
         let thread = {
             let (recording, next, left) = (Arc::clone(self), Arc::clone(&next), Arc::clone(&left));
-            std::thread::spawn(move || follow(address, &recording, &next, &left))
+            std::thread::spawn(move || stream_watch_events(address, &recording, &next, &left))
         };
         let poller = {
             let (recording, left) = (Arc::clone(self), Arc::clone(&left));
-            std::thread::spawn(move || poll(address, &recording, recording.start_index + 1, &left))
+            std::thread::spawn(move || long_poll_key(address, &recording, recording.start_index + 1, &left))
         };
         self.watchers.lock().unwrap().push(Watcher {
             address,
@@ -307,7 +307,7 @@ fn run_client(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Record
         );
         let key = format!("/h/{}", prng.below(KEYS));
         let call = random_call(&mut prng, client * 1_000_000_000 + number, known.get(&key).copied());
-        let (method, target, body) = request_of(&key, call);
+        let (method, target, body) = build_http_request(&key, call);
         let clients = recording.clients();
         let invoke = clock.now();
         let address = clients[member % clients.len()];
@@ -403,7 +403,7 @@ pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnO
     // Write the final event only after all clients have stopped.
     let done = done.and_then(|()| {
         let clients = recording.clients();
-        std::panic::catch_unwind(|| settle(&clients, recording.clock))
+        std::panic::catch_unwind(|| write_final_events(&clients, recording.clock))
     });
     let done = done.map(|last| history.requests.extend(last));
     // Abort watchers that are still waiting at the deadline; the checker reports the missing event.
@@ -418,7 +418,7 @@ pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnO
 }
 
 /// Waits for all leases to expire, then writes the final events. Returns the writes to the polled key.
-fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
+fn write_final_events(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
     until("all leases to expire", LEASE_EXPIRY_TIMEOUT, || {
         let target = "/v2/keys/h/l?quorum=true";
         let response = request_within(clients[0], "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
@@ -428,7 +428,7 @@ fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
     let mut last = Vec::new();
     until("the last write of a key", SETTLE_TIMEOUT, || {
         let call = Call::Set(MIN_FINAL_VALUE + last.len() as u64);
-        let (method, target, body) = request_of(POLLED_KEY, call);
+        let (method, target, body) = build_http_request(POLLED_KEY, call);
         let invoke = clock.now();
         let response = request_within(clients[0], method, &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
         let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
@@ -449,13 +449,13 @@ fn settle(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
 }
 
 /// Checks the history, and that every member's final state matches it.
-pub(crate) fn check(history: &History, cluster: &Cluster) {
+pub(crate) fn assert_history_consistent(history: &History, cluster: &Cluster) {
     let present = cluster.current_members().into_iter();
     let clients: Vec<SocketAddr> = present.map(|at| cluster.client(at)).collect();
-    let counts = verdict(history, &clients).unwrap_or_else(|error| panic!("{error}"));
+    let counts = verify_history(history, &clients).unwrap_or_else(|error| panic!("{error}"));
     println!("history: {counts:?}");
     // A default run records for less than half as long as a full run.
-    let min_count = berth_harness::rounds(20, 50);
+    let min_count = berth_harness::short_or_full(20, 50);
     assert!(
         counts.acknowledged > 2 * min_count && counts.reads > min_count && counts.observations > min_count,
         "too few operations: {counts:?}"
@@ -464,7 +464,7 @@ pub(crate) fn check(history: &History, cluster: &Cluster) {
 }
 
 /// Like `check`, but takes client addresses and returns an error instead of panicking.
-pub(crate) fn verdict(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
+pub(crate) fn verify_history(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
     let counts = history.check()?;
     let end = history.final_state()?;
     let state = |client: &SocketAddr| {

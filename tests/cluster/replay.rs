@@ -24,26 +24,26 @@ pub(crate) struct Observation {
 
 /// The key state at some point of the replay.
 #[derive(Default)]
-struct State {
+struct ReplayedState {
     cells: BTreeMap<String, RegisterValue>,
     /// After a gap in the events, the keys whose state is known again from a later event. `None` if there was no gap.
     since_gap: Option<BTreeSet<String>>,
 }
 
-impl State {
-    fn knows(&self, key: &str) -> bool {
+impl ReplayedState {
+    fn is_key_state_known(&self, key: &str) -> bool {
         self.since_gap.as_ref().is_none_or(|known| known.contains(key))
     }
 
     /// Marks all keys as unknown after a gap in the events.
-    fn forget(&mut self) {
+    fn mark_all_keys_unknown(&mut self) {
         self.cells.clear();
         self.since_gap = Some(BTreeSet::new());
     }
 
     fn apply(&mut self, event: &Event) -> CheckResult {
         let before = self.cells.get(&event.key).copied();
-        if self.knows(&event.key) && before != event.prev {
+        if self.is_key_state_known(&event.key) && before != event.prev {
             return Err(format!("{event:?} came after {before:?}"));
         }
         match event.value {
@@ -60,16 +60,16 @@ impl State {
     }
 
     /// Whether the observation is consistent with this state.
-    fn explains(&self, observation: &Observation) -> bool {
+    fn is_consistent_with(&self, observation: &Observation) -> bool {
         match &observation.key {
-            Some(key) => !self.knows(key) || self.cells.get(key) == observation.shown.get(key),
+            Some(key) => !self.is_key_state_known(key) || self.cells.get(key) == observation.shown.get(key),
             None => self.since_gap.is_some() || self.cells == observation.shown,
         }
     }
 }
 
 /// The etcd v2 action name of an operation.
-fn action(call: Call) -> &'static str {
+fn v2_action_name(call: Call) -> &'static str {
     match call {
         Call::Read => "get",
         Call::Set(_) => "set",
@@ -120,7 +120,7 @@ impl History {
                 continue;
             };
             let done = union.get(&modified).map(|event| event.action.as_str());
-            if done.is_some_and(|done| done != action(requested.call)) {
+            if done.is_some_and(|done| done != v2_action_name(requested.call)) {
                 return Err(format!("{requested:?} was done as {done:?}"));
             }
         }
@@ -151,7 +151,7 @@ impl History {
         let mut observations: Vec<&Observation> = self.observations.iter().collect();
         observations.sort_by_key(|observation| observation.index);
         let mut observations = observations.into_iter().peekable();
-        let mut state = State::default();
+        let mut state = ReplayedState::default();
         let mut last = self.start_index;
         for event in union.values() {
             let before = event.index;
@@ -160,7 +160,7 @@ impl History {
             }
             if event.index != last + 1 {
                 self.check_gap_was_reported(last + 1, event.index)?;
-                state.forget();
+                state.mark_all_keys_unknown();
             }
             last = event.index;
             state.apply(event)?;
@@ -201,8 +201,8 @@ impl History {
     }
 }
 
-fn check_observation(state: &State, observation: &Observation) -> CheckResult {
-    if state.explains(observation) {
+fn check_observation(state: &ReplayedState, observation: &Observation) -> CheckResult {
+    if state.is_consistent_with(observation) {
         return Ok(());
     }
     let expected = match &observation.key {
@@ -219,7 +219,7 @@ pub(crate) fn collect_keys(node: &serde_json::Value, found: &mut BTreeMap<String
         None => {
             let key = node["key"].as_str().unwrap();
             let is_marker = key == BEGIN_KEY || key == crate::recorder::END_KEY;
-            if let Some(cell) = crate::recorder::cell(node).filter(|_| !is_marker) {
+            if let Some(cell) = crate::recorder::parse_register_value(node).filter(|_| !is_marker) {
                 found.insert(key.to_owned(), cell);
             }
         }

@@ -3,12 +3,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use berth_harness::{Cluster, Lan, Scratch, need_root, rounds, until};
+use berth_harness::{Cluster, Lan, Scratch, need_root, short_or_full, until};
 
 use crate::berth;
 use crate::nemesis::env_or;
-use crate::recorder::{Recording, check, record_history};
-use crate::snapshot_large::{INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, fill, leader_and_term, poll_leadership, put};
+use crate::recorder::{Recording, assert_history_consistent, record_history};
+use crate::snapshot_large::{
+    INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, leader_and_term, poll_leadership, put, write_data_and_compact_log,
+};
 
 /// Bandwidth to the receiver: 8 MB/s.
 const LINK_KBIT_PER_SEC: u32 = 64_000;
@@ -53,7 +55,7 @@ fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
 }
 
 /// Heals the link, cuts it during the snapshot transfer, and heals it again.
-fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
+fn interrupt_snapshot_transfer(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
     let id = cluster.id(leader, lagging);
     let host = u8::try_from(lagging).unwrap();
     let (before, slow) = (bytes_sent(cluster, leader, &id), slow_round_trips(cluster, leader, &id));
@@ -87,7 +89,7 @@ fn cut_once(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, 
 #[test]
 fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
     need_root();
-    let bytes = usize::try_from(env_or("BERTH_IMAGE_MEGABYTES", rounds(16, 24)) << 20).unwrap();
+    let bytes = usize::try_from(env_or("BERTH_IMAGE_MEGABYTES", short_or_full(16, 24)) << 20).unwrap();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
@@ -99,7 +101,7 @@ fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
         let host = u8::try_from(lagging).unwrap();
         put(&cluster, leader, "/v2/keys/mark", "value=1");
         lan.isolate(host);
-        fill(&cluster, leader, bytes);
+        write_data_and_compact_log(&cluster, leader, bytes);
         lan.throttle_ingress(host, LINK_KBIT_PER_SEC);
         let expected = until("a leader that both know", POLL_TIMEOUT * 3, || {
             let view = leader_and_term(cluster.client(leader))?;
@@ -111,13 +113,13 @@ fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
             let poller = scope.spawn(|| poll_leadership(&[clients[0], clients[2]], &expected, &stop));
             let stop_guard = StopGuard(&stop);
             let history = record_history(&clients, 11, |recording| {
-                cut_once(recording, &cluster, &lan, leader, lagging)
+                interrupt_snapshot_transfer(recording, &cluster, &lan, leader, lagging)
             });
             drop(stop_guard);
             (history, poller.join().unwrap())
         });
         assert_eq!(others, [], "the leader or the term changed from {expected:?}");
         assert!(polls > 2, "too few leader polls");
-        check(&history, &cluster);
+        assert_history_consistent(&history, &cluster);
     });
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Connection, Response, Scratch, request_within, rounds, until};
+use berth_harness::{Cluster, Connection, Response, Scratch, request_within, short_or_full, until};
 
 use crate::berth;
 use crate::nemesis::env_or;
@@ -35,7 +35,7 @@ pub(crate) fn snapshots_saved(cluster: &Cluster, at: usize) -> usize {
 }
 
 /// Writes `bytes` of data, then advances the log until those writes are compacted away.
-pub(crate) fn fill(cluster: &Cluster, at: usize, bytes: usize) {
+pub(crate) fn write_data_and_compact_log(cluster: &Cluster, at: usize, bytes: usize) {
     let body = format!("value={}", "x".repeat(VALUE_BYTES));
     let body = body.as_str();
     std::thread::scope(|scope| {
@@ -107,7 +107,7 @@ pub(crate) fn poll_leadership(
 
 #[test]
 fn large_snapshot_installs_under_load_without_election() {
-    let megabytes = env_or("BERTH_IMAGE_MEGABYTES", rounds(6, 40));
+    let megabytes = env_or("BERTH_IMAGE_MEGABYTES", short_or_full(6, 40));
     let bytes = usize::try_from(megabytes << 20).unwrap();
     let scratch = Scratch::new();
     let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
@@ -118,7 +118,7 @@ fn large_snapshot_installs_under_load_without_election() {
     cluster.stop(lagging);
     let started = Instant::now();
     put(&cluster, leader, "/v2/keys/mark", "value=1");
-    fill(&cluster, leader, bytes);
+    write_data_and_compact_log(&cluster, leader, bytes);
     println!("{megabytes} MiB written in {:?}", started.elapsed());
     let expected = until("a leader that both know", POLL_TIMEOUT * 3, || {
         let view = leader_and_term(cluster.client(leader))?;
@@ -155,7 +155,7 @@ fn large_snapshot_installs_under_load_without_election() {
         timestamps[1] - timestamps[0],
         timestamps[2] - timestamps[0],
         report.acknowledged.len(),
-        report.gaps(&timestamps[..1])[0],
+        report.longest_write_outages(&timestamps[..1])[0],
     );
     assert_eq!(others, [], "the leader or the term changed from {expected:?}");
     assert!(polls > 2, "too few leader polls");

@@ -8,12 +8,12 @@ use berth_harness::{Dns, Process, Scratch, Zone, free_port, request, srv_zone, u
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-fn zone(service: &str, ports: &[u16]) -> Zone {
+fn example_srv_zone(service: &str, ports: &[u16]) -> Zone {
     srv_zone(&format!("{service}.example.test"), ports)
 }
 
 /// Starts a member that is given only the discovery domain.
-fn start(scratch: &Scratch, at: usize, client: u16, peer: u16, dns: SocketAddr, more: &[&str]) -> Process {
+fn start_member(scratch: &Scratch, at: usize, client: u16, peer: u16, dns: SocketAddr, more: &[&str]) -> Process {
     let mut command = berth().command(&["store", "--discovery-srv", "example.test"]);
     command
         .args(["--name", &format!("m{at}")])
@@ -41,11 +41,11 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
     let scratch = Scratch::new();
     let peers = [free_port(), free_port(), free_port()];
     let clients = [free_port(), free_port(), free_port()];
-    let mut records = zone("_etcd-server._tcp", &peers);
-    records.extend(zone("_etcd-client._tcp", &clients));
+    let mut records = example_srv_zone("_etcd-server._tcp", &peers);
+    records.extend(example_srv_zone("_etcd-client._tcp", &clients));
     let dns = Dns::start(records);
     let mut members: Vec<Process> = (0..3)
-        .map(|at| start(&scratch, at, clients[at], peers[at], dns.address(), &[]))
+        .map(|at| start_member(&scratch, at, clients[at], peers[at], dns.address(), &[]))
         .collect();
     for at in 0..3 {
         wait_healthy(&mut members[at], clients[at]);
@@ -91,7 +91,7 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
     let queries = dns.query_count();
     assert!(queries > 0);
     assert!(members[2].stop().success());
-    members[2] = start(&scratch, 2, clients[2], peers[2], dns.address(), &[]);
+    members[2] = start_member(&scratch, 2, clients[2], peers[2], dns.address(), &[]);
     wait_healthy(&mut members[2], clients[2]);
     assert_eq!(dns.query_count(), queries);
 }
@@ -101,7 +101,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
     let refused = |dns: &Dns, more: &[&str]| {
-        let mut process = start(&scratch, 9, client, peer, dns.address(), more);
+        let mut process = start_member(&scratch, 9, client, peer, dns.address(), more);
         assert!(!process.wait(TIMEOUT).success());
         process.output()
     };
@@ -111,10 +111,10 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
         output.contains("--discovery-srv example.test: no records for _etcd-server._tcp"),
         "{output}"
     );
-    let others = Dns::start(zone("_etcd-server._tcp", &[peer + 1]));
+    let others = Dns::start(example_srv_zone("_etcd-server._tcp", &[peer + 1]));
     let output = refused(&others, &[]);
     assert!(output.contains("no record names this member"), "{output}");
-    let named = Dns::start(zone("_etcd-server-blue._tcp", &[peer]));
+    let named = Dns::start(example_srv_zone("_etcd-server-blue._tcp", &[peer]));
     let output = refused(&named, &[]);
     assert!(output.contains("no records for"), "{output}");
     let output = refused(&named, &["--initial-cluster", "m9=http://127.0.0.1:1"]);
@@ -122,7 +122,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
         output.contains("--discovery-srv: cannot be used with --initial-cluster"),
         "{output}"
     );
-    let mut blue = start(
+    let mut blue = start_member(
         &scratch,
         9,
         client,
@@ -134,7 +134,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
 }
 
 /// Starts a gateway that is given only the discovery domain.
-fn gateway(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, SocketAddr) {
+fn start_proxy(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, SocketAddr) {
     let at = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut command = berth().command(&["proxy", "--discovery-srv", "example.test"]);
     command
@@ -149,8 +149,8 @@ fn gateway(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, Socke
 fn gateways_discover_members_by_client_or_server_srv_records() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
-    let forming = Dns::start(zone("_etcd-server._tcp", &[peer]));
-    let mut member = start(&scratch, 0, client, peer, forming.address(), &[]);
+    let forming = Dns::start(example_srv_zone("_etcd-server._tcp", &[peer]));
+    let mut member = start_member(&scratch, 0, client, peer, forming.address(), &[]);
     wait_healthy(&mut member, client);
     for (service, port, more) in [
         ("_etcd-client._tcp", client, &[][..]),
@@ -158,8 +158,8 @@ fn gateways_discover_members_by_client_or_server_srv_records() {
         ("_etcd-client-blue._tcp", client, &["--discovery-srv-name", "blue"]),
         ("_etcd-server-blue._tcp", peer, &["--discovery-srv-name", "blue"]),
     ] {
-        let dns = Dns::start(zone(service, &[port]));
-        let (mut process, at) = gateway(&scratch, dns.address(), more);
+        let dns = Dns::start(example_srv_zone(service, &[port]));
+        let (mut process, at) = start_proxy(&scratch, dns.address(), more);
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         until(service, TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{}", process.output());
@@ -169,7 +169,7 @@ fn gateways_discover_members_by_client_or_server_srv_records() {
         assert!(process.stop().success());
     }
     let nothing = Dns::start(Zone::new());
-    let (mut process, _) = gateway(&scratch, nothing.address(), &[]);
+    let (mut process, _) = start_proxy(&scratch, nothing.address(), &[]);
     assert_eq!(process.wait(TIMEOUT).code(), Some(1));
     let output = process.output();
     assert!(

@@ -32,7 +32,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// Encodes a peer protocol frame: length, checksum of kind and payload, kind, payload.
-fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut summed = vec![kind];
     summed.extend_from_slice(payload);
     let mut bytes = u32::try_from(payload.len()).unwrap().to_be_bytes().to_vec();
@@ -42,7 +42,7 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Connects and sends one frame. Returns the kind and payload of the response, if any.
-fn call(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
+fn exchange_frame(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
     let mut socket = TcpStream::connect(at).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket.write_all(bytes).ok()?;
@@ -57,7 +57,7 @@ fn call(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
 /// Queries the cluster ID and the named member's ID. Anyone may do so; the cluster ID is also in every client response.
 fn cluster_info(at: SocketAddr, name: &str) -> (u64, u64) {
     let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
-    let (kind, payload) = call(at, &frame(QUERY, query)).expect("a response");
+    let (kind, payload) = exchange_frame(at, &encode_frame(QUERY, query)).expect("a response");
     assert_eq!(kind, QUERY_RESPONSE);
     let told: serde_json::Value = serde_json::from_slice(&payload).unwrap();
     let members = told["members"].as_array().unwrap().iter();
@@ -82,7 +82,7 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
             "{{\"protocol\":\"berth-peer\",\"versions\":[1,1],\"cluster\":{id},\"from\":{peer_id},\"to\":{to},\
              \"birth\":{peer_id},\"stream\":\"control\",\"about\":{{\"name\":\"x\",\"peer_urls\":[],\"client_urls\":[]}}}}"
         );
-        let response_kind = call(at, &frame(HELLO, hello.as_bytes())).map(|(kind, _)| kind);
+        let response_kind = exchange_frame(at, &encode_frame(HELLO, hello.as_bytes())).map(|(kind, _)| kind);
         assert_eq!(response_kind, Some(ACCEPT), "unknown peer {peer_id}");
     }
     let saved = std::fs::read_to_string(cluster.members()[0].data.join("acquaintances")).unwrap();
@@ -108,7 +108,7 @@ fn idle_or_oversized_connections_do_not_block_members() {
     cluster.wait_all_healthy();
     let at = cluster.members()[0].peer;
     // A frame that only members may send is rejected from its header alone.
-    let mut large = frame(MESSAGE, b"");
+    let mut large = encode_frame(MESSAGE, b"");
     large[..4].copy_from_slice(&(8_u32 << 20).to_be_bytes());
     let mut socket = TcpStream::connect(at).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Response, Scratch, V3, need_root, run, until};
+use berth_harness::{Cluster, Lan, Response, Scratch, V3JsonClient, need_root, run, until};
 use serde_json::{Value, json};
 
-use crate::recorder::{check, record_history};
+use crate::recorder::{assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// The members' peer port and the rewriting proxies' port.
@@ -33,7 +33,7 @@ fn crc32c(bytes: impl Iterator<Item = u8>) -> u32 {
     !bytes.fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(byte), |crc, _| step(crc)))
 }
 
-fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap();
     let sum = crc32c(std::iter::once(kind).chain(payload.iter().copied()));
     let header = [length.to_be_bytes(), sum.to_be_bytes()].concat();
@@ -92,7 +92,7 @@ impl VersionProxy {
             self.rewritten.fetch_add(1, Ordering::Relaxed);
         }
         let mut member = TcpStream::connect_timeout(&member, TIMEOUT).ok()?;
-        member.write_all(&frame(kind, &payload)).ok()?;
+        member.write_all(&encode_frame(kind, &payload)).ok()?;
         let (mut back, mut to) = (member.try_clone().ok()?, caller.try_clone().ok()?);
         std::thread::spawn(move || {
             let _ended = std::io::copy(&mut back, &mut to);
@@ -138,7 +138,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
             cluster.restart(leader);
             cluster.wait_all_healthy();
         });
-        check(&history, &cluster);
+        assert_history_consistent(&history, &cluster);
         for at in 0..3 {
             assert!(
                 !cluster.log(at).contains("no common protocol version"),
@@ -212,7 +212,7 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
     lan.on_bridge(|| {
         cluster.wait_all_healthy();
         for at in 0..3 {
-            let error = V3::new(cluster.client(at)).put("k", "1").unwrap_err();
+            let error = V3JsonClient::new(cluster.client(at)).put("k", "1").unwrap_err();
             assert_eq!(error, "etcdserver: not capable");
         }
         for (at, proxy) in proxies.iter().enumerate() {
@@ -221,14 +221,16 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
             cluster.restart(at);
             cluster.wait_all_healthy();
         }
-        until("a put", TIMEOUT, || V3::new(cluster.client(0)).put("k", "1").ok());
+        until("a put", TIMEOUT, || {
+            V3JsonClient::new(cluster.client(0)).put("k", "1").ok()
+        });
         // A member that restarts while a peer is down does not know that peer's version, but its log proves
         // that all members support v3.
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);
         until("a put without a member", TIMEOUT, || {
-            V3::new(cluster.client(0)).put("k", "2").ok()
+            V3JsonClient::new(cluster.client(0)).put("k", "2").ok()
         });
     });
 }

@@ -4,7 +4,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use berth_harness::{Cluster, Lan, Scratch, V3, V3Stream, base64, decode_int64, decode_text, need_root, rounds, until};
+use berth_harness::{
+    Cluster, Lan, Scratch, V3JsonClient, V3Stream, base64, decode_int64, decode_text, need_root, short_or_full, until,
+};
 use serde_json::{Value, json};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
@@ -14,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Exceeds the number of log entries retained after a snapshot.
 const ENTRIES_TO_FORCE_SNAPSHOT: usize = 5_600;
 
-fn start(scratch: &Scratch, size: usize) -> Cluster {
+fn start_cluster(scratch: &Scratch, size: usize) -> Cluster {
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "50"]].concat();
     let cluster = Cluster::start(&berth(), scratch, size, &flags);
     cluster.wait_all_healthy();
@@ -22,7 +24,7 @@ fn start(scratch: &Scratch, size: usize) -> Cluster {
 }
 
 /// A put that is retried across elections, so it may be applied twice.
-fn put(client: &V3, key: &str, value: &str) -> i64 {
+fn put(client: &V3JsonClient, key: &str, value: &str) -> i64 {
     until("a write", TIMEOUT, || client.put(key, value).ok())
 }
 
@@ -42,7 +44,7 @@ fn watch_create_request(start: i64) -> Value {
     json!({"create_request": {"key": base64("k"), "start_revision": start, "prev_kv": true}})
 }
 
-fn watch(client: &V3, start: i64) -> V3Stream {
+fn watch(client: &V3JsonClient, start: i64) -> V3Stream {
     let mut responses = client.stream("watch", &[watch_create_request(start)]).unwrap();
     assert_eq!(responses.next().unwrap()["created"], true);
     responses
@@ -61,9 +63,9 @@ fn expect_revisions(responses: &mut V3Stream, revisions: RangeInclusive<i64>) {
 fn assert_members_agree(cluster: &Cluster, token: &str) {
     let hashes = until("one revision on all members", TIMEOUT, || {
         let hash = |address| {
-            let client = V3 {
+            let client = V3JsonClient {
                 token: token.to_owned(),
-                ..V3::new(address)
+                ..V3JsonClient::new(address)
             };
             client.call("maintenance/hashkv", &json!({})).ok()
         };
@@ -75,7 +77,7 @@ fn assert_members_agree(cluster: &Cluster, token: &str) {
 }
 
 /// Puts, deletes, compacts and defragments until the member dies. Returns the last acknowledged revision.
-fn run_workload(client: &V3, key: &str) -> i64 {
+fn run_workload(client: &V3JsonClient, key: &str) -> i64 {
     let mut last = 0;
     while let Ok(written) = client.put(key, "v") {
         last = written;
@@ -96,10 +98,10 @@ fn run_workload(client: &V3, key: &str) -> i64 {
 fn kill_causes_no_lost_revision_or_divergence() {
     for size in [1, 3] {
         let scratch = Scratch::new();
-        let mut cluster = start(&scratch, size);
-        for round in 0..rounds(2, 20) {
+        let mut cluster = start_cluster(&scratch, size);
+        for round in 0..short_or_full(2, 20) {
             let at = cluster.leader();
-            let client = &V3::new(cluster.client(at));
+            let client = &V3JsonClient::new(cluster.client(at));
             let first = put(client, "first", "v");
             let acknowledged = std::thread::scope(|scope| {
                 let writers = ["a", "b", "c", "d"].map(|key| scope.spawn(move || run_workload(client, key)));
@@ -126,8 +128,8 @@ fn kill_causes_no_lost_revision_or_divergence() {
 #[test]
 fn all_members_reject_the_same_requests() {
     let scratch = Scratch::new();
-    let mut cluster = start(&scratch, 3);
-    let (leader, anonymous) = (cluster.leader(), V3::new(cluster.client(cluster.leader())));
+    let mut cluster = start_cluster(&scratch, 3);
+    let (leader, anonymous) = (cluster.leader(), V3JsonClient::new(cluster.client(cluster.leader())));
     let permission = json!({"permType": "READWRITE", "key": base64("k")});
     anonymous.ok("auth/role/add", &json!({"name": "app"}));
     anonymous.ok("auth/role/grant", &json!({"name": "app", "perm": permission}));
@@ -138,7 +140,7 @@ fn all_members_reject_the_same_requests() {
     anonymous.ok("auth/enable", &json!({}));
     let [root, app] = ["root", "app"].map(|name| {
         let response = anonymous.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
-        V3 {
+        V3JsonClient {
             token: response["token"].as_str().unwrap().to_owned(),
             ..anonymous.clone()
         }
@@ -166,8 +168,8 @@ fn all_members_reject_the_same_requests() {
 fn watches_deliver_each_event_once_and_before_progress() {
     const WATCHES: usize = 20;
     let scratch = Scratch::new();
-    let cluster = start(&scratch, 1);
-    let client = V3::new(cluster.client(0));
+    let cluster = start_cluster(&scratch, 1);
+    let client = V3JsonClient::new(cluster.client(0));
     let value = "v".repeat(2_000);
     let first = (0..50).map(|_| put(&client, "k", &value)).min().unwrap();
     let requests = [
@@ -222,11 +224,11 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
     lan.on_bridge(|| {
         cluster.wait_all_healthy();
         let lagging = (cluster.leader() + 1) % 3;
-        let [ahead, behind] = [cluster.leader(), lagging].map(|at| V3 {
+        let [ahead, behind] = [cluster.leader(), lagging].map(|at| V3JsonClient {
             timeout: TIMEOUT,
-            ..V3::new(cluster.client(at))
+            ..V3JsonClient::new(cluster.client(at))
         });
-        for round in 1..=rounds(1, 3) {
+        for round in 1..=short_or_full(1, 3) {
             let before = put(&ahead, "k", "before");
             behind.get("k").unwrap();
             let mut present = watch(&behind, 0);
@@ -275,11 +277,11 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
 #[test]
 fn resumed_leader_serves_no_stale_reads() {
     let scratch = Scratch::new();
-    let cluster = start(&scratch, 3);
-    for round in 0..rounds(1, 10) {
+    let cluster = start_cluster(&scratch, 3);
+    for round in 0..short_or_full(1, 10) {
         let leader = cluster.leader();
-        let [old, other] = [leader, (leader + 1) % 3].map(|at| V3::new(cluster.client(at)));
-        let short_timeout_client = V3 {
+        let [old, other] = [leader, (leader + 1) % 3].map(|at| V3JsonClient::new(cluster.client(at)));
+        let short_timeout_client = V3JsonClient {
             timeout: Duration::from_millis(500),
             ..other
         };

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Process, Scratch, V3, base64, free_port, run, until};
+use berth_harness::{Cluster, Process, Scratch, V3JsonClient, base64, free_port, run, until};
 use serde_json::{Value, json};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
@@ -15,7 +15,7 @@ fn token_is_valid_on_all_members_and_leaderless_member_fails_fast() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let first = V3::new(cluster.client(0));
+    let first = V3JsonClient::new(cluster.client(0));
     let root = json!({"name": "root", "password": "pw"});
     first.ok("auth/user/add", &root);
     first.ok("auth/user/grant", &json!({"user": "root", "role": "root"}));
@@ -27,14 +27,14 @@ fn token_is_valid_on_all_members_and_leaderless_member_fails_fast() {
     cluster.stop(2);
     cluster.restart(2);
     cluster.wait_all_healthy();
-    let last = V3 {
+    let last = V3JsonClient {
         token,
-        ..V3::new(cluster.client(2))
+        ..V3JsonClient::new(cluster.client(2))
     };
     last.put("k", "1").unwrap();
     cluster.kill(0);
     cluster.kill(1);
-    let short_timeout_client = V3 {
+    let short_timeout_client = V3JsonClient {
         timeout: Duration::from_millis(200),
         ..last.clone()
     };
@@ -56,16 +56,16 @@ fn learner_stays_learner_until_promoted() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 2, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let client = V3::new(cluster.client(0));
+    let client = V3JsonClient::new(cluster.client(0));
     client.put("k", "1").unwrap();
-    let new = cluster.prepare(&scratch);
+    let new = cluster.prepare_member(&scratch);
     let url = format!("http://{}", cluster.members()[new].peer);
     let added = client.ok("cluster/member/add", &json!({"peerURLs": [url], "isLearner": true}));
     let id = json!({"ID": added["member"]["ID"]});
     let error = client.call("cluster/member/promote", &id).unwrap_err();
     assert!(error.contains("in sync with leader"), "{error}");
     cluster.start_joining(new, &cluster.initial_cluster(0, new), &[]);
-    let learner = V3::new(cluster.client(new));
+    let learner = V3JsonClient::new(cluster.client(new));
     until("the key on the learner", TIMEOUT, || learner.get("k").ok().flatten());
     crate::nemesis::sleep_ms(500);
     let learners = |list: Value| {
@@ -108,7 +108,10 @@ fn gateway_forwards_grpc_to_a_live_member() {
                 .args(["--endpoints", &listen, "put", "k", &at.to_string()]);
             (run(&mut etcdctl, TIMEOUT).stdout.trim() == "OK").then_some(())
         });
-        assert_eq!(V3::new(listen.parse().unwrap()).get("k"), Ok(Some(at.to_string())));
+        assert_eq!(
+            V3JsonClient::new(listen.parse().unwrap()).get("k"),
+            Ok(Some(at.to_string()))
+        );
         cluster.kill(at);
     }
 }

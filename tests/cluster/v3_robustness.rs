@@ -7,8 +7,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
-use berth_checker::v3::{Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, TWIN};
-use berth_harness::{Cluster, Lan, Scratch, V3, base64, decode_int64, decode_text, need_root, rounds, until};
+use berth_checker::v3::{
+    Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse,
+    ValueAndRevision,
+};
+use berth_harness::{
+    Cluster, Lan, Scratch, V3JsonClient, base64, decode_int64, decode_text, need_root, short_or_full, until,
+};
 use serde_json::{Value, json};
 
 use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick, sleep_ms};
@@ -31,23 +36,27 @@ struct Recording {
     watchers_running: AtomicBool,
 }
 
-fn number(field: &Value) -> u64 {
+fn decode_number(field: &Value) -> u64 {
     decode_text(field).parse().unwrap()
 }
 
-fn cell(kv: &Value) -> Option<Cell> {
+fn parse_value_and_revision(kv: &Value) -> Option<ValueAndRevision> {
     kv.is_object()
-        .then(|| (number(&kv["value"]), decode_int64(&kv["mod_revision"])))
+        .then(|| (decode_number(&kv["value"]), decode_int64(&kv["mod_revision"])))
 }
 
-fn swap(key: u64, expected: i64, value: Option<u64>) -> Value {
+fn compare_and_swap_txn(key: u64, expected: i64, value: Option<u64>) -> Value {
     let name = |key: u64| base64(key.to_string());
-    let lease = if key & LEASED == 0 { 0 } else { key & !LEASED };
+    let lease = if key & LEASED_KEY_BIT == 0 {
+        0
+    } else {
+        key & !LEASED_KEY_BIT
+    };
     let write = |each| match value {
         Some(value) => json!({"request_put": {"key": name(each), "value": name(value), "lease": lease}}),
         None => json!({"request_delete_range": {"key": name(each)}}),
     };
-    let writes = [key, key | TWIN].map(write);
+    let writes = [key, key | PAIRED_KEY_BIT].map(write);
     json!({
         "compare": [{"target": "MOD", "key": name(key), "mod_revision": expected}],
         "success": writes[..if lease == 0 { 2 } else { 1 }],
@@ -64,10 +73,10 @@ impl Recording {
         self.record.lock().unwrap()
     }
 
-    fn client(&self, address: SocketAddr) -> V3 {
-        V3 {
+    fn client(&self, address: SocketAddr) -> V3JsonClient {
+        V3JsonClient {
             timeout: REQUEST_TIMEOUT,
-            ..V3::new(address)
+            ..V3JsonClient::new(address)
         }
     }
 
@@ -79,16 +88,17 @@ impl Recording {
         let (client, sent) = (self.client(pick(prng, &self.members)), self.now());
         let response = match call {
             Call::Get => client.call("kv/range", &json!({"key": base64(key.to_string())})),
-            Call::Swap(expected, value) => client.call("kv/txn", &swap(key, expected, value)),
+            Call::Swap(expected, value) => client.call("kv/txn", &compare_and_swap_txn(key, expected, value)),
         };
         let outcome = response.map_or(CallOutcome::Unknown, |response| {
             let revision = decode_int64(&response["header"]["revision"]);
             match call {
-                Call::Get => CallOutcome::Found(revision, cell(&response["kvs"][0])),
+                Call::Get => CallOutcome::Found(revision, parse_value_and_revision(&response["kvs"][0])),
                 Call::Swap(..) if response["succeeded"] == true => CallOutcome::Swapped(revision),
-                Call::Swap(..) => {
-                    CallOutcome::Found(revision, cell(&response["responses"][0]["response_range"]["kvs"][0]))
-                }
+                Call::Swap(..) => CallOutcome::Found(
+                    revision,
+                    parse_value_and_revision(&response["responses"][0]["response_range"]["kvs"][0]),
+                ),
             }
         });
         let back = self.now();
@@ -103,7 +113,7 @@ impl Recording {
     }
 
     /// Repeatedly reads a key and updates it with a compare-and-swap on its mod revision, as Kubernetes does.
-    fn contend(&self, mut prng: Prng) {
+    fn run_compare_and_swap_client(&self, mut prng: Prng) {
         let mut known = BTreeMap::new();
         while self.clients_running.load(Ordering::Relaxed) {
             let key = prng.below(KEYS);
@@ -121,7 +131,7 @@ impl Recording {
 
     /// Repeatedly grants a lease, renews it for a while through random members, and compacts up to the newest
     /// watched revision.
-    fn lease(&self, mut prng: Prng) {
+    fn run_lease_client(&self, mut prng: Prng) {
         let ttl = u64::try_from(TTL.as_micros()).unwrap();
         while self.clients_running.load(Ordering::Relaxed) {
             let (lease, client, sent) = (self.next_id(), self.client(pick(&mut prng, &self.members)), self.now());
@@ -133,7 +143,7 @@ impl Recording {
                 continue;
             }
             self.record().record_lease_renewal(lease, sent, ttl);
-            self.send_and_record(&mut prng, LEASED | lease, Call::Swap(0, Some(lease)));
+            self.send_and_record(&mut prng, LEASED_KEY_BIT | lease, Call::Swap(0, Some(lease)));
             for _ in 0..prng.below(4) {
                 sleep_ms(prng.below(900));
                 let (client, sent) = (self.client(pick(&mut prng, &self.members)), self.now());
@@ -154,7 +164,7 @@ impl Recording {
     }
 
     /// Watches all keys on one member, resuming from the last revision whenever the stream closes.
-    fn watch(&self, at: usize) {
+    fn run_watcher(&self, at: usize) {
         let next = &self.next[at];
         while self.watchers_running.load(Ordering::Relaxed) {
             let all = json!({"key": "AA==", "range_end": "AA==", "prev_kv": true, "start_revision": next.load(Ordering::Relaxed)});
@@ -175,10 +185,10 @@ impl Recording {
                 }
                 let events = response["events"].as_array().into_iter().flatten().map(|event| Event {
                     revision: decode_int64(&event["kv"]["mod_revision"]),
-                    key: number(&event["kv"]["key"]),
-                    value: (event["type"] != "DELETE").then(|| number(&event["kv"]["value"])),
+                    key: decode_number(&event["kv"]["key"]),
+                    value: (event["type"] != "DELETE").then(|| decode_number(&event["kv"]["value"])),
                     is_create: event["kv"]["create_revision"] == event["kv"]["mod_revision"],
-                    previous: cell(&event["prev_kv"]),
+                    previous: parse_value_and_revision(&event["prev_kv"]),
                 });
                 self.record().watch_responses.push(RecordedWatchResponse {
                     at: self.now(),
@@ -193,7 +203,7 @@ impl Recording {
     }
 
     /// Waits until all leases have expired and all watchers have caught up.
-    fn settle(&self) {
+    fn wait_for_leases_and_watchers(&self) {
         let revision = until("all leases to expire", TIMEOUT, || {
             let response = self.client(self.members[0]).call("lease/leases", &json!({})).ok()?;
             response["leases"]
@@ -224,7 +234,7 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
     need_root();
     let (seed, time) = (
         env_or("BERTH_FAULT_SEED", 3),
-        env_or("BERTH_FAULT_SECONDS", rounds(6, 60)),
+        env_or("BERTH_FAULT_SECONDS", short_or_full(6, 60)),
     );
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
@@ -241,13 +251,16 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
     };
     lan.on_bridge(|| {
         cluster.wait_all_healthy();
-        V3::new(cluster.client(0)).ok("lease/grant", &json!({"TTL": 1}));
+        V3JsonClient::new(cluster.client(0)).ok("lease/grant", &json!({"TTL": 1}));
         std::thread::scope(|scope| {
             let _stop_guard = StopGuard(recording);
-            let mut client_threads = vec![scope.spawn(move || recording.lease(Prng::new(seed, "leases")))];
+            let mut client_threads = vec![scope.spawn(move || recording.run_lease_client(Prng::new(seed, "leases")))];
             for at in 0..3 {
-                scope.spawn(move || recording.watch(at));
-                client_threads.push(scope.spawn(move || recording.contend(Prng::new(seed, &format!("client {at}")))));
+                scope.spawn(move || recording.run_watcher(at));
+                client_threads
+                    .push(scope.spawn(move || {
+                        recording.run_compare_and_swap_client(Prng::new(seed, &format!("client {at}")))
+                    }));
             }
             let (mut prng, started) = (Prng::new(seed, "nemesis"), Instant::now());
             while started.elapsed().as_secs() < time {
@@ -259,7 +272,7 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
             client_threads
                 .into_iter()
                 .for_each(|client_thread| client_thread.join().unwrap());
-            recording.settle();
+            recording.wait_for_leases_and_watchers();
         });
     });
     let record = recording.record();

@@ -8,7 +8,9 @@ use berth_harness::{Stream, request_within};
 use serde_json::Value;
 
 use crate::history::{Event, WatchLog};
-use crate::recorder::{END_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, cell};
+use crate::recorder::{
+    END_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, parse_register_value,
+};
 
 fn parse_event(json: &Value) -> Event {
     let node = &json["node"];
@@ -17,12 +19,17 @@ fn parse_event(json: &Value) -> Event {
         key: node["key"].as_str().unwrap().to_owned(),
         action: json["action"].as_str().unwrap().to_owned(),
         value: node["value"].as_str().map(|value| value.parse().unwrap()),
-        prev: cell(&json["prevNode"]),
+        prev: parse_register_value(&json["prevNode"]),
     }
 }
 
 /// Long-polls one key on one member until the final value arrives or the member leaves.
-pub(crate) fn poll(address: SocketAddr, recording: &Recording, first: u64, left: &Mutex<Option<u64>>) -> WatchLog {
+pub(crate) fn long_poll_key(
+    address: SocketAddr,
+    recording: &Recording,
+    first: u64,
+    left: &Mutex<Option<u64>>,
+) -> WatchLog {
     let mut watch_log = WatchLog {
         only_key: Some(POLLED_KEY.to_owned()),
         ..WatchLog::default()
@@ -60,7 +67,7 @@ pub(crate) fn poll(address: SocketAddr, recording: &Recording, first: u64, left:
 }
 
 /// Streams events from one member across restarts until the end marker arrives, the member leaves or the test aborts.
-pub(crate) fn follow(
+pub(crate) fn stream_watch_events(
     address: SocketAddr,
     recording: &Recording,
     next_index: &AtomicU64,

@@ -139,7 +139,7 @@ impl Report {
                 (response.status == 200).then(|| response.json())
             });
             let mut found = BTreeMap::new();
-            collect(&stored["node"], &mut found);
+            collect_key_indexes(&stored["node"], &mut found);
             for write in self.acknowledged.iter().filter(|write| write.key.starts_with("/w/")) {
                 let index = found.get(&write.key).copied();
                 assert_eq!(index, Some(write.index), "member {at} lost {}", write.key);
@@ -148,7 +148,7 @@ impl Report {
     }
 
     /// The longest write outage in each interval between consecutive timestamps.
-    pub(crate) fn gaps(&self, timestamps: &[Instant]) -> Vec<Duration> {
+    pub(crate) fn longest_write_outages(&self, timestamps: &[Instant]) -> Vec<Duration> {
         let end = self.acknowledged.last().map(|write| write.at);
         let ends = timestamps.iter().skip(1).copied().chain(end);
         let gap = |(from, to): (&Instant, Instant)| {
@@ -168,9 +168,9 @@ impl Report {
     }
 }
 
-fn collect(node: &Value, found: &mut BTreeMap<String, u64>) {
+fn collect_key_indexes(node: &Value, found: &mut BTreeMap<String, u64>) {
     match node["nodes"].as_array() {
-        Some(nodes) => nodes.iter().for_each(|node| collect(node, found)),
+        Some(nodes) => nodes.iter().for_each(|node| collect_key_indexes(node, found)),
         None => {
             let key = node["key"].as_str().unwrap().to_owned();
             found.insert(key, node["modifiedIndex"].as_u64().unwrap());

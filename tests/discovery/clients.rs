@@ -41,7 +41,7 @@ impl Clients {
         let clients = Arc::clone(&all);
         let thread = std::thread::spawn(move || {
             while stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let mut clients = locked(&clients);
+                let mut clients = lock_clients(&clients);
                 on_poll(&mut clients);
                 for (at, client) in clients.iter_mut().enumerate() {
                     if client.exit_status().is_some() {
@@ -59,7 +59,7 @@ impl Clients {
 
     /// Sends a signal to a host's client.
     pub(crate) fn signal(&self, host: u8, signal: Signal) {
-        locked(&self.all)[usize::from(host)].signal(signal);
+        lock_clients(&self.all)[usize::from(host)].signal(signal);
     }
 
     /// Stops all clients.
@@ -69,7 +69,7 @@ impl Clients {
             // Ignore the result: a panic has already printed its message.
             drop(thread.join());
         }
-        let mut clients = locked(&self.all);
+        let mut clients = lock_clients(&self.all);
         for client in clients.iter() {
             client.signal(Signal::SIGTERM);
             client.signal(Signal::SIGCONT);
@@ -84,13 +84,13 @@ impl Drop for Clients {
     }
 }
 
-fn locked(clients: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
+fn lock_clients(clients: &Mutex<Vec<Process>>) -> MutexGuard<'_, Vec<Process>> {
     clients.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The `ip` arguments that run a client in a network namespace. `ip netns exec` execs the client, so signals
 /// reach it directly.
-pub(crate) fn on_host(berth: &Berth, host: &str, stores: &str, args: &[&str]) -> Vec<String> {
+pub(crate) fn netns_exec_args(berth: &Berth, host: &str, stores: &str, args: &[&str]) -> Vec<String> {
     let client = ["netns", "exec", host, berth.program().to_str().unwrap()];
     let all = [&client[..], &["--endpoints", stores], args].concat();
     all.into_iter().map(str::to_owned).collect()

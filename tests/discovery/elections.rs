@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use berth_harness::{Berth, Process, Scratch};
 use nix::sys::signal::Signal;
 
-use crate::clients::{Clients, on_host};
+use crate::clients::{Clients, netns_exec_args};
 
 /// Leader TTL in seconds. The last quarter is the margin for a busy machine to report that leadership is lost.
 const TTL: &str = "8";
@@ -38,7 +38,7 @@ impl Candidates {
     pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> Candidates {
         let scratch = Scratch::new();
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
-        let command = |host: &String| on_host(berth, host, stores, &["elect", "--ttl", TTL, "/first", host]);
+        let command = |host: &String| netns_exec_args(berth, host, stores, &["elect", "--ttl", TTL, "/first", host]);
         let leader_log = Arc::<Mutex<LeaderLog>>::default();
         let (names, shared_log) = (hosts.to_vec(), Arc::clone(&leader_log));
         let mut paused_at = vec![None; hosts.len()];

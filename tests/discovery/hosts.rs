@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
-use berth_harness::{Berth, Cluster, Engine, Lan, Scratch, busybox_rootfs, request_unix, rounds};
+use berth_harness::{Berth, Cluster, Engine, Lan, Scratch, busybox_rootfs, request_unix, short_or_full};
 use serde_json::Value;
 
 use crate::elections::Candidates;
-use crate::locks::Contenders;
+use crate::locks::LockContenders;
 
 /// Number of hosts; tolerates the loss of one.
 pub(crate) const HOSTS: u8 = 3;
@@ -20,8 +20,8 @@ const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// Registration TTL in seconds, short to keep the test fast. `BERTH_TEST_FULL` uses the default TTL, because
 /// an engine needs several seconds to fail over from an unresponsive member and then renew all its keys.
-pub(crate) fn ttl() -> u64 {
-    rounds(5, 30)
+pub(crate) fn registration_ttl_secs() -> u64 {
+    short_or_full(5, 30)
 }
 
 /// A host's active faults. At most one host is partitioned or has its member down at a time, which preserves quorum.
@@ -47,7 +47,7 @@ pub(crate) struct Hosts {
 }
 
 /// The members' URLs.
-fn urls(cluster: &Cluster) -> String {
+fn member_client_urls(cluster: &Cluster) -> String {
     let urls = cluster.clients().into_iter().map(|at| format!("http://{at}"));
     urls.collect::<Vec<_>>().join(",")
 }
@@ -63,7 +63,11 @@ impl Hosts {
             cluster.wait_all_healthy();
             cluster
         });
-        let (stores, ttl, dns) = (urls(&cluster), ttl().to_string(), format!("0.0.0.0:{ENGINE_DNS_PORT}"));
+        let (stores, ttl, dns) = (
+            member_client_urls(&cluster),
+            registration_ttl_secs().to_string(),
+            format!("0.0.0.0:{ENGINE_DNS_PORT}"),
+        );
         let flags = ["--store", &stores, "--ttl", &ttl, "--listen-dns", &dns];
         let mut hosts = Hosts {
             hosts: Vec::new(),
@@ -97,7 +101,7 @@ impl Hosts {
     }
 
     /// Whether all members are up and connected, so that one may fail.
-    pub(crate) fn may_lose_one(&self) -> bool {
+    pub(crate) fn can_tolerate_member_failure(&self) -> bool {
         self.hosts
             .iter()
             .all(|host| !host.faults.member_down && !host.faults.isolated)
@@ -126,19 +130,19 @@ impl Hosts {
     }
 
     /// Starts a client on each host, all contending for one lock.
-    pub(crate) fn start_lock_clients(&self, berth: &Berth) -> Contenders {
+    pub(crate) fn start_lock_clients(&self, berth: &Berth) -> LockContenders {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
-        Contenders::start(berth, &hosts, &urls(&self.cluster))
+        LockContenders::start(berth, &hosts, &member_client_urls(&self.cluster))
     }
 
     /// Starts an election candidate on each host.
     pub(crate) fn start_candidates(&self, berth: &Berth) -> Candidates {
         let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
-        Candidates::start(berth, &hosts, &urls(&self.cluster))
+        Candidates::start(berth, &hosts, &member_client_urls(&self.cluster))
     }
 
     /// Runs `work` in a network namespace that can reach every host.
-    pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn run_in_bridge_netns<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         self.lan.on_bridge(work)
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use berth_harness::{Berth, Scratch};
 use nix::sys::signal::Signal;
 
-use crate::clients::{Clients, on_host};
+use crate::clients::{Clients, netns_exec_args};
 
 /// The script run under the lock. Its `flock` is held until the last process with the file open exits, which
 /// exposes any process that outlives the lock. Arguments: the `flock` file, the acquisition log and the
@@ -16,14 +16,14 @@ const CRITICAL_SECTION: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" s
 
 /// The lock clients, one per host.
 #[derive(Debug)]
-pub(crate) struct Contenders {
+pub(crate) struct LockContenders {
     clients: Clients,
     scratch: Scratch,
 }
 
-impl Contenders {
+impl LockContenders {
     /// Starts a client in each of these network namespaces.
-    pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> Contenders {
+    pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> LockContenders {
         let scratch = Scratch::new();
         let files = ["held", "turns", "both"].map(|name| scratch.join(name).display().to_string());
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
@@ -38,8 +38,8 @@ impl Contenders {
             acquisitions,
             overlaps,
         ];
-        let commands = hosts.iter().map(|host| on_host(berth, host, stores, &args));
-        Contenders {
+        let commands = hosts.iter().map(|host| netns_exec_args(berth, host, stores, &args));
+        LockContenders {
             clients: Clients::start(commands.collect(), logs, Box::new(|_| {})),
             scratch,
         }

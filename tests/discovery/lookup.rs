@@ -13,7 +13,7 @@ use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseC
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use serde_json::Value;
 
-use crate::owners::{Owners, foreign_addresses};
+use crate::owners::{AddressOwners, foreign_addresses};
 
 /// Maps each resolvable name to its addresses.
 pub(crate) type AddressesByName = BTreeMap<String, BTreeSet<IpAddr>>;
@@ -104,7 +104,7 @@ pub(crate) struct ProbeResults {
 
 impl Prober {
     /// Must be called in a network namespace that can reach all servers.
-    pub(crate) fn start(owners: Owners) -> Prober {
+    pub(crate) fn start(owners: AddressOwners) -> Prober {
         let targets = Arc::new(Mutex::new(ProbeTargets::default()));
         let (stop_sender, stop_receiver) = channel();
         let shared_targets = Arc::clone(&targets);
@@ -143,7 +143,7 @@ impl Drop for Prober {
 }
 
 /// Sends one random lookup to a random server and checks the response.
-fn probe_once(targets: &ProbeTargets, owners: &Owners, results: &mut ProbeResults) {
+fn probe_once(targets: &ProbeTargets, owners: &AddressOwners, results: &mut ProbeResults) {
     let before = owners.snapshot();
     let responses: AddressesByName = if fastrand::u8(..) < HTTP_PROBES_PER_256 {
         let member = fastrand::choice(&targets.http);

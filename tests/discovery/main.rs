@@ -14,7 +14,7 @@ mod scenario;
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, need_root, rounds};
+use berth_harness::{Berth, need_root, short_or_full};
 
 use hosts::{HOSTS, Hosts};
 use scenario::Scenario;
@@ -35,23 +35,23 @@ fn names_resolve_to_running_containers_under_random_faults() {
     need_root();
     let seed = berth_harness::seed(1);
     let hosts = Hosts::start(&berth());
-    let mut scenario = Scenario::new(&berth(), hosts, seed, rounds(CONTAINERS, FULL_RUN_CONTAINERS));
+    let mut scenario = Scenario::new(&berth(), hosts, seed, short_or_full(CONTAINERS, FULL_RUN_CONTAINERS));
     scenario.start_containers();
-    scenario.settle();
+    scenario.wait_for_convergence();
     // Partition the first member in the endpoint list, which all engines are using by now.
     scenario.isolate(0);
-    scenario.settle();
+    scenario.wait_for_convergence();
     scenario.heal(0);
-    scenario.settle();
-    let end = Instant::now() + rounds(DURATION, FULL_RUN_DURATION);
+    scenario.wait_for_convergence();
+    let end = Instant::now() + short_or_full(DURATION, FULL_RUN_DURATION);
     while Instant::now() < end {
         scenario.inject_faults();
-        scenario.settle();
+        scenario.wait_for_convergence();
     }
     for host in 0..HOSTS {
         scenario.heal(host);
     }
-    scenario.settle();
+    scenario.wait_for_convergence();
     println!("{}", scenario.report());
     scenario.finish();
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A running container's ID and the names that resolve to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct AddressOwner {
     pub(crate) id: String,
     pub(crate) names: BTreeSet<String>,
 }
@@ -14,22 +14,22 @@ pub(crate) struct Owner {
 /// Maps addresses to containers. An entry is added after the container starts and removed before it stops, so
 /// every entry is accurate.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Owners(Arc<Mutex<BTreeMap<IpAddr, Owner>>>);
+pub(crate) struct AddressOwners(Arc<Mutex<BTreeMap<IpAddr, AddressOwner>>>);
 
-impl Owners {
-    pub(crate) fn insert(&self, address: IpAddr, owner: Owner) {
-        self.change(|all| all.insert(address, owner));
+impl AddressOwners {
+    pub(crate) fn insert(&self, address: IpAddr, owner: AddressOwner) {
+        self.with_locked_map(|all| all.insert(address, owner));
     }
 
     pub(crate) fn remove(&self, address: IpAddr) {
-        self.change(|all| all.remove(&address));
+        self.with_locked_map(|all| all.remove(&address));
     }
 
-    pub(crate) fn snapshot(&self) -> BTreeMap<IpAddr, Owner> {
-        self.change(|all| all.clone())
+    pub(crate) fn snapshot(&self) -> BTreeMap<IpAddr, AddressOwner> {
+        self.with_locked_map(|all| all.clone())
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<IpAddr, Owner>) -> T) -> T {
+    fn with_locked_map<T>(&self, change: impl FnOnce(&mut BTreeMap<IpAddr, AddressOwner>) -> T) -> T {
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -38,9 +38,9 @@ impl Owners {
 pub(crate) fn foreign_addresses(
     name: &str,
     response: &BTreeSet<IpAddr>,
-    before: &BTreeMap<IpAddr, Owner>,
-    after: &BTreeMap<IpAddr, Owner>,
-) -> Vec<(IpAddr, Owner)> {
+    before: &BTreeMap<IpAddr, AddressOwner>,
+    after: &BTreeMap<IpAddr, AddressOwner>,
+) -> Vec<(IpAddr, AddressOwner)> {
     let owner = |address: &IpAddr| {
         let owner = before.get(address).filter(|owner| after.get(address) == Some(*owner))?;
         (!owner.names.contains(name)).then(|| (*address, owner.clone()))
@@ -50,7 +50,7 @@ pub(crate) fn foreign_addresses(
 
 #[test]
 fn address_is_foreign_only_if_owned_by_another_throughout() {
-    let owner = |name: &str| Owner {
+    let owner = |name: &str| AddressOwner {
         id: name.to_owned(),
         names: BTreeSet::from([name.to_owned()]),
     };

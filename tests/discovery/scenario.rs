@@ -10,10 +10,10 @@ use berth_harness::{Berth, until};
 use nix::sys::signal::Signal;
 
 use crate::elections::Candidates;
-use crate::hosts::{HOSTS, Hosts, ttl};
-use crate::locks::Contenders;
+use crate::hosts::{HOSTS, Hosts, registration_ttl_secs};
+use crate::locks::LockContenders;
 use crate::lookup::{AddressesByName, ProbeResults, ProbeTargets, Prober, lookup_dns, lookup_http};
-use crate::owners::{Owner, Owners};
+use crate::owners::{AddressOwner, AddressOwners};
 
 /// Extra time allowed for a busy machine.
 const BUSY_MARGIN: Duration = Duration::from_secs(20);
@@ -24,7 +24,7 @@ const INSTANCES: usize = 10;
 
 /// The guaranteed time for all names to resolve correctly after any fault.
 fn convergence_limit() -> Duration {
-    Duration::from_secs(ttl() + 1)
+    Duration::from_secs(registration_ttl_secs() + 1)
 }
 
 /// A container, with its address while it runs.
@@ -40,7 +40,7 @@ struct Container {
 /// The state of a running fault scenario.
 pub(crate) struct Scenario {
     prober: Prober,
-    contenders: Contenders,
+    contenders: LockContenders,
     candidates: Candidates,
     hosts: Hosts,
     random: fastrand::Rng,
@@ -50,22 +50,22 @@ pub(crate) struct Scenario {
     created: usize,
     /// Names that resolved at the last convergence check.
     known_names: BTreeSet<String>,
-    owners: Owners,
+    owners: AddressOwners,
     times: Vec<Duration>,
     fault_counts: BTreeMap<&'static str, usize>,
 }
 
 /// The latest mismatch between a lookup and the expected addresses.
 #[derive(Default)]
-struct Difference(RefCell<String>);
+struct LookupMismatch(RefCell<String>);
 
-impl fmt::Display for Difference {
+impl fmt::Display for LookupMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "correct lookups: {}", self.0.borrow())
     }
 }
 
-impl Difference {
+impl LookupMismatch {
     fn record<T>(&self, text: String) -> Option<T> {
         *self.0.borrow_mut() = text;
         None
@@ -74,9 +74,9 @@ impl Difference {
 
 impl Scenario {
     pub(crate) fn new(berth: &Berth, hosts: Hosts, seed: u64, each: usize) -> Scenario {
-        let owners = Owners::default();
+        let owners = AddressOwners::default();
         let (contenders, candidates) = (hosts.start_lock_clients(berth), hosts.start_candidates(berth));
-        let prober = hosts.within(|| Prober::start(owners.clone()));
+        let prober = hosts.run_in_bridge_netns(|| Prober::start(owners.clone()));
         Scenario {
             prober,
             contenders,
@@ -136,7 +136,7 @@ impl Scenario {
         container.address = Some(address);
         let names = BTreeSet::from([container.name.clone(), container.service.clone()]);
         let id = container.id.clone();
-        self.owners.insert(address, Owner { id, names });
+        self.owners.insert(address, AddressOwner { id, names });
     }
 
     /// Sends the engine a stop, kill, restart or remove request for a container.
@@ -155,7 +155,7 @@ impl Scenario {
             let fault = if self.random.bool() {
                 self.change_containers()
             } else {
-                self.break_host()
+                self.inject_host_fault()
             };
             *self.fault_counts.entry(fault).or_default() += 1;
         }
@@ -169,7 +169,7 @@ impl Scenario {
         for host in 0..HOSTS {
             self.contenders.signal(host, Signal::SIGCONT);
         }
-        let (host, signal) = self.victim();
+        let (host, signal) = self.pick_host_and_signal();
         self.contenders.signal(host, signal);
         if signal == Signal::SIGKILL {
             "lock client killed"
@@ -183,7 +183,7 @@ impl Scenario {
         for host in 0..HOSTS {
             self.candidates.signal(host, Signal::SIGCONT);
         }
-        let (host, signal) = self.victim();
+        let (host, signal) = self.pick_host_and_signal();
         self.candidates.signal(host, signal);
         if signal == Signal::SIGKILL {
             "candidate killed"
@@ -192,7 +192,7 @@ impl Scenario {
         }
     }
 
-    fn victim(&mut self) -> (u8, Signal) {
+    fn pick_host_and_signal(&mut self) -> (u8, Signal) {
         let signals = [Signal::SIGKILL, Signal::SIGSTOP];
         (self.random.u8(0..HOSTS), signals[self.random.usize(0..2)])
     }
@@ -236,10 +236,10 @@ impl Scenario {
         }
     }
 
-    fn break_host(&mut self) -> &'static str {
+    fn inject_host_fault(&mut self) -> &'static str {
         let host = self.random.u8(0..HOSTS);
         let faults = self.hosts.faults(host);
-        let (killed, may_lose_one) = (self.random.bool(), self.hosts.may_lose_one());
+        let (killed, may_lose_one) = (self.random.bool(), self.hosts.can_tolerate_member_failure());
         match self.random.u8(0..6) {
             0 | 1 if !faults.engine_down => {
                 self.hosts.stop_engine(host, killed);
@@ -294,7 +294,7 @@ impl Scenario {
     }
 
     /// Waits until every reachable HTTP and DNS server resolves every name correctly.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn wait_for_convergence(&mut self) {
         let started = Instant::now();
         let expected_addresses = self.expected_addresses();
         let (http, dns) = self.hosts.servers();
@@ -305,8 +305,8 @@ impl Scenario {
             dns: dns.clone(),
             names: names.clone(),
         });
-        self.hosts.within(|| {
-            let difference = Difference::default();
+        self.hosts.run_in_bridge_netns(|| {
+            let difference = LookupMismatch::default();
             until(&difference, convergence_limit() + BUSY_MARGIN, || {
                 for member in &http {
                     let found = lookup_http(*member);

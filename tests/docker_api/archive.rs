@@ -143,7 +143,7 @@ fn changes_are_listed_and_everything_is_exported() {
 }
 
 /// Uploads a tar archive through the API and returns the response body and status code.
-fn put(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String {
+fn upload_archive(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String {
     let file = bench.scratch.join("hostile.tar");
     fs::write(&file, archive).unwrap();
     let output = Command::new("curl")
@@ -160,7 +160,7 @@ fn put(bench: &TestBench, container: &str, path: &str, archive: &[u8]) -> String
 
 /// Builds a tar archive by hand, because libraries reject path traversal. Each entry is a type, a name, and
 /// the content or link target.
-fn archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
+fn build_tar_archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content) in entries {
         let mut header = [0_u8; 512];
@@ -213,21 +213,21 @@ fn malicious_archives_and_symlinks_cannot_escape_container() {
         ),
         ("by a hard link", vec![(HARD_LINK, "h", "/etc/shadow")]),
     ] {
-        let response = put(&bench, "box", "/tmp", &archive(&entries));
+        let response = upload_archive(&bench, "box", "/tmp", &build_tar_archive(&entries));
         if !bench
             .engine
-            .differs("dockerd resolves escaping paths inside the container")
+            .skip_if_reference_differs("dockerd resolves escaping paths inside the container")
         {
             assert!(response.ends_with(" 400"), "{name}: {response}");
         }
     }
     assert!(!Path::new("/tmp/berth-escaped").exists());
     // The container's symlinks resolve within its root filesystem.
-    let response = put(&bench, "box", "/out", &archive(&[(FILE, "inside", "x")]));
+    let response = upload_archive(&bench, "box", "/out", &build_tar_archive(&[(FILE, "inside", "x")]));
     assert!(response.ends_with(" 200"), "{response}");
     if !bench
         .engine
-        .differs("with dockerd 20.10, files uploaded to a symlink do not appear at its target")
+        .skip_if_reference_differs("with dockerd 20.10, files uploaded to a symlink do not appear at its target")
     {
         let inside = format!("{target}/inside");
         assert_eq!(docker.ok(&["exec", "box", "cat", &inside]), "x");

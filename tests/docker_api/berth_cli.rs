@@ -9,14 +9,14 @@ use crate::terminal::{PtyClient, TIMEOUT};
 use crate::{TestBench, berth, skip_on_reference};
 
 /// Builds a `berth` command that targets the test engine.
-fn command(bench: &TestBench, args: &[&str]) -> Command {
+fn berth_command(bench: &TestBench, args: &[&str]) -> Command {
     let mut command = berth().command(&["--host", &bench.engine.host()]);
     command.args(args).stdin(Stdio::null());
     command
 }
 
 fn run_berth(bench: &TestBench, args: &[&str]) -> CommandOutput {
-    run(&mut command(bench, args), TIMEOUT)
+    run(&mut berth_command(bench, args), TIMEOUT)
 }
 
 /// Asserts that `berth` and `docker` print the same output for these arguments.
@@ -32,7 +32,7 @@ fn interactive_tty_sessions_work() {
         return;
     }
     let bench = TestBench::new();
-    let spawn_in_pty = |args: &[&str]| PtyClient::start(&command(&bench, args));
+    let spawn_in_pty = |args: &[&str]| PtyClient::start(&berth_command(&bench, args));
     let mut shell = spawn_in_pty(&["run", "-it", "--name", "shell", "app", "sh"]);
     shell.expect_output("#");
     shell.send_keys("echo size: $(busybox stty size)\r");
@@ -117,7 +117,7 @@ fn commands_run_in_containers_without_a_terminal() {
     });
     assert_eq!(run_berth(&["exec", "--privileged", "box", "id", "-u"]).ok(), "0");
     assert_eq!(run_berth(&["exec", "nobody", "true"]).code, 1);
-    let line = command(&bench, &["exec", "-i", "box", "sh", "-c", "cat; echo after"]);
+    let line = berth_command(&bench, &["exec", "-i", "box", "sh", "-c", "cat; echo after"]);
     let mut piped = Command::new("sh");
     piped.arg("-c").arg(format!("printf 'one\\ntwo\\n' | {line:?}"));
     assert_eq!(run(&mut piped, TIMEOUT).ok(), "one\ntwo\nafter");
@@ -243,7 +243,7 @@ fn check_prune_confirmation(bench: &TestBench) {
         (&["volume", "prune", "-a"][..], "\r"),
         (&["system", "prune", "--volumes", "-a"], "n\r"),
     ] {
-        let mut declined = PtyClient::start(&command(bench, args));
+        let mut declined = PtyClient::start(&berth_command(bench, args));
         declined.expect_output("Are you sure you want to continue? [y/N] ");
         declined.send_keys(reply);
         declined.expect_output("nothing was removed");
@@ -253,7 +253,7 @@ fn check_prune_confirmation(bench: &TestBench) {
         bench.docker.ok(&["volume", "ls", "-q", "--filter", "label=a=b"]),
         "spare"
     );
-    let mut confirmed = PtyClient::start(&command(bench, &["volume", "prune", "-a"]));
+    let mut confirmed = PtyClient::start(&berth_command(bench, &["volume", "prune", "-a"]));
     confirmed.expect_output("  - all volumes not used by at least one container, named ones");
     confirmed.send_keys("Y\r");
     confirmed.expect_output("spare\r\nTotal reclaimed space: ");

@@ -78,7 +78,7 @@ fn berth_and_docker_create_identical_containers() {
         fs::write(dir.join(name), text).unwrap();
     }
     bench.docker.ok(&["create", "--name", "other", "app", "true"]);
-    let subnet = crate::networks::subnet(&bench, 1);
+    let subnet = crate::networks::unique_subnet(&bench, 1);
     bench.docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     let fixed = crate::networks::subnet_address(&subnet, 77);
     let mut mismatches = Vec::new();

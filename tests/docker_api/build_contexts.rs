@@ -17,7 +17,7 @@ const STANDALONE_DOCKERFILE: &str = "FROM app\nRUN echo alone > /seen\n";
 const COPY_DOCKERFILE: &str = "FROM app\nCOPY seen /\n";
 
 /// A build command for either berth or the Docker CLI.
-fn build(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
+fn build_command(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
     let host = bench.engine.host();
     let mut command = if use_berth {
         berth().command(&["-H", &host, "build", "-t", "built"])
@@ -79,27 +79,34 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
             let seen = bench.docker.ok(&["run", "--rm", "built", "cat", "/seen"]);
             assert_eq!(seen, expected, "{command:?}");
         };
-        check(build(&bench, use_berth, &["-"]), Some("alone"), "alone");
+        check(build_command(&bench, use_berth, &["-"]), Some("alone"), "alone");
         for name in ["tar", "tar.gz", "tar.bz2", "tar.xz"] {
-            check(build(&bench, use_berth, &["-"]), Some(name), "from a file");
+            check(build_command(&bench, use_berth, &["-"]), Some(name), "from a file");
             check(
-                build(&bench, use_berth, &[&format!("{url}/{name}")]),
+                build_command(&bench, use_berth, &[&format!("{url}/{name}")]),
                 None,
                 "from a file",
             );
         }
         check(
-            build(&bench, use_berth, &["-f", "other", "-"]),
+            build_command(&bench, use_berth, &["-f", "other", "-"]),
             Some("tar.gz"),
             "from a file\nother",
         );
         check(
-            build(&bench, use_berth, &["-f", "-", "files"]),
+            build_command(&bench, use_berth, &["-f", "-", "files"]),
             Some("files/other"),
             "from a file\nother",
         );
-        check(build(&bench, use_berth, &[&format!("{url}/alone")]), None, "alone");
-        let missing = run(&mut build(&bench, use_berth, &[&format!("{url}/none")]), TIMEOUT);
+        check(
+            build_command(&bench, use_berth, &[&format!("{url}/alone")]),
+            None,
+            "alone",
+        );
+        let missing = run(
+            &mut build_command(&bench, use_berth, &[&format!("{url}/none")]),
+            TIMEOUT,
+        );
         assert!(
             missing.code != 0 && missing.stderr.contains("404"),
             "{}",
@@ -107,7 +114,10 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
         );
     }
     if !skip_on_reference("our own client") {
-        let repository = run(&mut build(&bench, true, &[&format!("{url}/a.git#main")]), TIMEOUT);
+        let repository = run(
+            &mut build_command(&bench, true, &[&format!("{url}/a.git#main")]),
+            TIMEOUT,
+        );
         assert!(repository.stderr.contains("clone it"), "{}", repository.stderr);
     }
     bench.finish();

@@ -36,7 +36,7 @@ impl ParentCgroup {
 
     /// This cgroup's directory in each hierarchy.
     fn directories(&self) -> Vec<PathBuf> {
-        directories(&self.name)
+        cgroup_directories(&self.name)
     }
 
     /// The child cgroups.
@@ -68,7 +68,7 @@ impl Drop for ParentCgroup {
 }
 
 /// The named cgroup's directory in each hierarchy.
-fn directories(name: &str) -> Vec<PathBuf> {
+fn cgroup_directories(name: &str) -> Vec<PathBuf> {
     let root = Path::new("/sys/fs/cgroup");
     let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
     let dirs = entries.chain([root.to_owned()]).map(|tree| tree.join(name));
@@ -94,7 +94,7 @@ fn inspect(bench: &TestBench, format: &str) -> String {
 }
 
 /// Starts a sleeping container and checks that it is under the parent cgroup.
-fn start(bench: &TestBench, parent: &ParentCgroup) {
+fn start_container_under_parent(bench: &TestBench, parent: &ParentCgroup) {
     bench
         .docker
         .ok(&["run", "-d", "--name", "box", &parent.flag(), "app", "sleep", "1000"]);
@@ -149,7 +149,7 @@ fn assert_container_removed(bench: &TestBench, parent: &ParentCgroup) {
 fn container_runs_under_requested_cgroup_parent() {
     let parent = ParentCgroup::new("asked");
     with_each_client(&[], |bench| {
-        start(bench, &parent);
+        start_container_under_parent(bench, &parent);
         assert_cgroup_operations_work(bench, &parent, "33554432");
         bench.docker.ok(&["restart", "-t", "0", "box"]);
         bench.docker.ok(&["pause", "box"]);
@@ -159,7 +159,7 @@ fn container_runs_under_requested_cgroup_parent() {
         let mut spellings = vec![path.as_str()];
         if !bench
             .engine
-            .differs("dockerd resolves a relative path against its own cgroup")
+            .skip_if_reference_differs("dockerd resolves a relative path against its own cgroup")
         {
             spellings.push(&path[1..]);
         }
@@ -182,7 +182,7 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
     }
     let parent = ParentCgroup::new("found");
     let mut bench = TestBench::new();
-    start(&bench, &parent);
+    start_container_under_parent(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.kill();
     bench.engine.restart();
@@ -192,7 +192,7 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
     bench.docker.ok(&["rm", "-f", "box"]);
     assert_container_removed(&bench, &parent);
     // Engine teardown also stops paused containers under the parent.
-    start(&bench, &parent);
+    start_container_under_parent(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.teardown();
     assert_eq!(parent.children(), [] as [PathBuf; 0]);
@@ -211,7 +211,7 @@ fn cgroup_parent_may_be_inside_engine_cgroup() {
     bench.docker.ok(&["run", "--rm", &flag, "app", "true"]);
     // The engine exits cleanly even though its own cgroup is not empty.
     bench.engine.stop();
-    for dir in directories(&name) {
+    for dir in cgroup_directories(&name) {
         fs::remove_dir(dir.join("batch")).unwrap();
         fs::remove_dir(dir).unwrap();
     }

@@ -30,7 +30,7 @@ fn open_stream(bench: &TestBench, request: &str) -> UnixStream {
 }
 
 /// The sockets that the engine has open.
-fn sockets(bench: &TestBench) -> BTreeSet<PathBuf> {
+fn engine_open_sockets(bench: &TestBench) -> BTreeSet<PathBuf> {
     let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap();
     let open = open.filter_map(|entry| std::fs::read_link(entry.unwrap().path()).ok());
     open.filter(|target| target.to_string_lossy().starts_with("socket:"))
@@ -48,8 +48,8 @@ fn disconnected_clients_leak_no_sockets() {
             .docker
             .ok(&["run", "-d", "--name", "quiet", "app", "sleep", "1000"]);
         // The baseline may still include the connections of `docker run`.
-        let before = sockets(&bench);
-        let new = || sockets(&bench).difference(&before).count();
+        let before = engine_open_sockets(&bench);
+        let new = || engine_open_sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             clients.push(open_stream(&bench, "POST /containers/quiet/wait"));
@@ -65,7 +65,7 @@ fn disconnected_clients_leak_no_sockets() {
         });
         drop(last);
         until("the last client's sockets to close", DISCONNECT_TIMEOUT, || {
-            (sockets(&bench).len() <= before.len()).then_some(())
+            (engine_open_sockets(&bench).len() <= before.len()).then_some(())
         });
         bench.finish();
     }

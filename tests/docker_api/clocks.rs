@@ -18,7 +18,7 @@ const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 
 /// Wall clock offsets to cycle through: far ahead, far behind and briefly correct.
-const JUMPS: [i64; 6] = [10 * HOUR, -3 * DAY, 0, 400 * DAY, -400 * DAY, HOUR];
+const WALL_CLOCK_OFFSETS_SECS: [i64; 6] = [10 * HOUR, -3 * DAY, 0, 400 * DAY, -400 * DAY, HOUR];
 
 /// Interval between clock jumps.
 const JUMP_INTERVAL: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl Clocks {
         Berth::new(path)
     }
 
-    fn bench(&self, extra: &[&str]) -> TestBench {
+    fn start_test_bench(&self, extra: &[&str]) -> TestBench {
         need_root();
         let scratch = Scratch::new();
         let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, extra));
@@ -118,7 +118,7 @@ impl Clocks {
         let mut iteration = 0;
         until("the clock jumps to stop", 4 * TIMEOUT, || {
             if Instant::now() >= next {
-                self.jump(JUMPS[iteration % JUMPS.len()]);
+                self.jump(WALL_CLOCK_OFFSETS_SECS[iteration % WALL_CLOCK_OFFSETS_SECS.len()]);
                 iteration += 1;
                 next = Instant::now() + JUMP_INTERVAL;
             }
@@ -141,7 +141,7 @@ fn run_detached(bench: &TestBench, name: &str, flags: &[&str], script: &str) {
 }
 
 /// Whether the `web` container is registered in the store.
-fn registered(store: &Store) -> bool {
+fn is_web_registered(store: &Store) -> bool {
     let target = "/v2/keys/services/web?recursive=true";
     request(store.address(), "GET", target, &[], b"").is_ok_and(|response| response.status == 200)
 }
@@ -165,16 +165,16 @@ fn sleep_for(time: Duration) {
 }
 
 /// Starts a long-running client command with its output in a file.
-fn follow(bench: &TestBench, output: &Path, arguments: &[&str]) -> Process {
+fn spawn_streaming_client(bench: &TestBench, output: &Path, arguments: &[&str]) -> Process {
     Process::start(&mut bench.docker.command(arguments), output)
 }
 
 /// A script that ignores SIGTERM.
 const IGNORE_SIGTERM_SCRIPT: &str = "trap '' TERM; while true; do sleep 0.1; done";
 
-const STARTED: &str = ".State.StartedAt";
-const FINISHED: &str = ".State.FinishedAt";
-const HEALTH: &str = ".State.Health.Status";
+const STARTED_AT_FIELD: &str = ".State.StartedAt";
+const FINISHED_AT_FIELD: &str = ".State.FinishedAt";
+const HEALTH_STATUS_FIELD: &str = ".State.Health.Status";
 
 const FAILING_HEALTHCHECK_FLAGS: [&str; 6] = [
     "--health-cmd",
@@ -233,7 +233,7 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
         scope.spawn(|| clocks.jump_repeatedly(&done));
         scope.spawn(|| {
             until("the clock jumps to stop", 4 * TIMEOUT, || {
-                assert!(registered(store), "the key is gone");
+                assert!(is_web_registered(store), "the key is gone");
                 done.load(Ordering::Acquire).then_some(())
             });
         });
@@ -244,7 +244,7 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
         });
         let waiting = scope.spawn(|| (docker.ok(&["wait", "short"]), start_times.short.elapsed()));
         until("the end of the start period", TIMEOUT, || {
-            (inspect(bench, "young", HEALTH) == "unhealthy").then_some(())
+            (inspect(bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
         });
         assert_duration(start_times.failing.elapsed(), 3, "the start period of 4 s");
         assert_duration(stopping.join().unwrap(), 3, "the stop");
@@ -267,7 +267,7 @@ fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
         restarts >= 2 && 0.3 * f64::from(restarts) + waits < elapsed.as_secs_f64(),
         "{restarts} restarts in {elapsed:?}"
     );
-    assert_eq!(inspect(bench, "grown", HEALTH), "starting");
+    assert_eq!(inspect(bench, "grown", HEALTH_STATUS_FIELD), "starting");
     let probes = bench.docker.ok(&["exec", "probed", "sh", "-c", "wc -l < /probes"]);
     let probes: u128 = probes.trim().parse().unwrap();
     let max_probes = start_times.failing.elapsed().as_millis() / 500 + 4;
@@ -284,15 +284,15 @@ fn wall_clock_jumps_do_not_affect_timers() {
     }
     let clocks = Clocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
-    let bench = clocks.bench(&["--store", &store.url(), "--ttl", "3"]);
+    let bench = clocks.start_test_bench(&["--store", &store.url(), "--ttl", "3"]);
     let docker = &bench.docker;
     run_detached(&bench, "web", &["-p", "127.0.0.1::80"], "sleep 1000");
-    until("the key", TIMEOUT, || registered(&store).then_some(()));
+    until("the key", TIMEOUT, || is_web_registered(&store).then_some(()));
     let format = ["events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"];
-    let events = follow(&bench, &bench.scratch.join("events"), &format);
+    let events = spawn_streaming_client(&bench, &bench.scratch.join("events"), &format);
     let counting = "trap 'exit 5' TERM; i=0; while true; do i=$((i+1)); echo $i; sleep 0.05; done";
     run_detached(&bench, "ticker", &[], counting);
-    let mut log = follow(&bench, &bench.scratch.join("ticks"), &["logs", "-f", "ticker"]);
+    let mut log = spawn_streaming_client(&bench, &bench.scratch.join("ticks"), &["logs", "-f", "ticker"]);
     let start_times = start_containers(&bench);
     check_timers_during_jumps(&clocks, &store, &bench, &start_times);
     docker.ok(&["stop", "ticker"]);
@@ -310,7 +310,7 @@ fn wall_clock_jumps_do_not_affect_timers() {
     check_timestamps_follow_wall_clock(&clocks, &bench);
     docker.ok(&["rm", "-f", "again", "probed", "young", "grown", "ticker"]);
     assert_no_busy_loop(&clocks, &bench);
-    assert!(registered(&store));
+    assert!(is_web_registered(&store));
     docker.ok(&["rm", "-f", "web"]);
     bench.finish();
 }
@@ -344,7 +344,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     docker.ok(&["run", "--name", "future", "app", "true"]);
     let year = &ahead[..4];
     assert!(
-        inspect(bench, "future", STARTED).starts_with(year),
+        inspect(bench, "future", STARTED_AT_FIELD).starts_with(year),
         "the keeper's clock does not jump"
     );
     let seen = docker.ok(&[
@@ -366,7 +366,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     clocks.jump(-400 * DAY);
     // By the wall clock, the container finishes before it started.
     docker.ok(&["stop", "-t", "0", "both"]);
-    assert!(inspect(bench, "both", FINISHED) < inspect(bench, "both", STARTED));
+    assert!(inspect(bench, "both", FINISHED_AT_FIELD) < inspect(bench, "both", STARTED_AT_FIELD));
     let row = docker.ok(&["ps", "-a", "--filter", "name=both", "--format", "{{.Status}}"]);
     assert!(row.starts_with("Exited (137) "), "{row}");
     let row = docker.ok(&["ps", "--filter", "name=web", "--format", "{{.Status}}"]);
@@ -397,7 +397,7 @@ fn engine_restarts_correctly_with_different_clocks() {
     let clocks = Clocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
     clocks.set_monotonic_offset(5_000_000);
-    let mut bench = clocks.bench(&["--store", &store.url(), "--ttl", "3"]);
+    let mut bench = clocks.start_test_bench(&["--store", &store.url(), "--ttl", "3"]);
     let offsets = std::fs::read_to_string(format!("/proc/{}/timens_offsets", bench.engine.id())).unwrap();
     assert!(
         offsets.contains("5000000"),
@@ -415,14 +415,22 @@ fn engine_restarts_correctly_with_different_clocks() {
         clocks.jump(wall);
         bench.engine.restart();
         assert_eq!(inspect(&bench, "web", ".State.Pid"), pid);
-        until("the key", TIMEOUT, || registered(&store).then_some(()));
-        assert_eq!(inspect(&bench, "grown", HEALTH), "starting", "{monotonic} {wall}");
+        until("the key", TIMEOUT, || is_web_registered(&store).then_some(()));
+        assert_eq!(
+            inspect(&bench, "grown", HEALTH_STATUS_FIELD),
+            "starting",
+            "{monotonic} {wall}"
+        );
         if started.elapsed() < Duration::from_secs(5) {
-            assert_eq!(inspect(&bench, "young", HEALTH), "starting", "{monotonic} {wall}");
+            assert_eq!(
+                inspect(&bench, "young", HEALTH_STATUS_FIELD),
+                "starting",
+                "{monotonic} {wall}"
+            );
         }
     }
     until("the end of the start period", TIMEOUT, || {
-        (inspect(&bench, "young", HEALTH) == "unhealthy").then_some(())
+        (inspect(&bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
     });
     assert_duration(started.elapsed(), 5, "the start period of 6 s");
     let stop_requested = Instant::now();

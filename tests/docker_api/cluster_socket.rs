@@ -13,10 +13,11 @@ const SUITES: &str = "archive:: build_contexts:: commit:: exec:: health:: logs::
     stats:: transcript:: volumes:: websocket::";
 
 /// Tests that run even without `BERTH_TEST_FULL`.
-const SAMPLE: &str = "old_api::unescaped_json_in_query_string_is_accepted exec::exit_codes_and_messages_of_exec";
+const QUICK_RUN_TESTS: &str =
+    "old_api::unescaped_json_in_query_string_is_accepted exec::exit_codes_and_messages_of_exec";
 
 /// Tests that do not apply to the cluster socket; `docs/COMPATIBILITY.md` explains why.
-const EXCEPTIONS: [&str; 10] = [
+const EXCLUDED_TESTS: [&str; 10] = [
     // Pruning requires a host name.
     "networks::unused_networks_are_pruned",
     "volumes::volumes_are_created_listed_and_removed",
@@ -42,11 +43,11 @@ fn cluster_socket_behaves_like_a_host_socket() {
     need_root();
     let mut tests = Command::new(std::env::current_exe().unwrap());
     tests.env("REFERENCE", "cluster").args(["--test-threads", "2"]);
-    tests.args(SAMPLE.split_whitespace());
+    tests.args(QUICK_RUN_TESTS.split_whitespace());
     if is_full_run() {
         tests.args(SUITES.split_whitespace());
     }
-    tests.args(EXCEPTIONS.iter().flat_map(|name| ["--skip", name]));
+    tests.args(EXCLUDED_TESTS.iter().flat_map(|name| ["--skip", name]));
     let finished = run(&mut tests, Duration::from_secs(1_800));
     assert!(finished.code == 0, "{}", finished.stdout);
     assert!(!finished.stdout.contains(" 0 passed"), "{}", finished.stdout);

@@ -109,7 +109,7 @@ fn seqpacket_sockets() -> Vec<String> {
         .collect()
 }
 
-fn frame(kind: u8, bytes: &[u8]) -> Vec<u8> {
+fn encode_frame(kind: u8, bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).unwrap();
     frame_with_length(kind, length, bytes)
 }
@@ -120,7 +120,7 @@ fn frame_with_length(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn header_frame(text: &str) -> Vec<u8> {
-    frame(b'H', text.as_bytes())
+    encode_frame(b'H', text.as_bytes())
 }
 
 /// Reads from the stream until the engine closes it.
@@ -168,7 +168,7 @@ fn malformed_requests_from_front_are_rejected() {
     let (local, remote) = intruder.request();
     drop(remote);
     (&local)
-        .write_all(&[header_frame(VALID_HEADER), frame(b'E', b"")].concat())
+        .write_all(&[header_frame(VALID_HEADER), encode_frame(b'E', b"")].concat())
         .unwrap();
     assert!(read_response_header(&local).contains("\"status\":200"));
     drop(local);
@@ -181,16 +181,16 @@ fn malformed_requests_from_front_are_rejected() {
     for (case, bytes) in [
         ("nothing", vec![]),
         ("HTTP", b"GET /_ping HTTP/1.1\r\nHost: d\r\n\r\n".to_vec()),
-        ("unknown frame type", frame(b'X', b"abc")),
+        ("unknown frame type", encode_frame(b'X', b"abc")),
         ("huge header length", frame_with_length(b'H', u32::MAX, b"{")),
-        ("oversized header", frame(b'H', &long)),
-        ("missing header", frame(b'E', b"")),
-        ("data first", frame(b'D', b"abc")),
+        ("oversized header", encode_frame(b'H', &long)),
+        ("missing header", encode_frame(b'E', b"")),
+        ("data first", encode_frame(b'D', b"abc")),
         (
             "truncated header",
             frame_with_length(b'H', 100, &VALID_HEADER.as_bytes()[..50]),
         ),
-        ("empty header", frame(b'H', b"")),
+        ("empty header", encode_frame(b'H', b"")),
         ("no JSON", header_frame("[[[[")),
         ("deep JSON", header_frame(&"[".repeat(200_000))),
         ("another version", with("\"version\":2", "\"version\":1")),
@@ -228,13 +228,13 @@ fn malformed_bodies_from_front_create_no_container() {
         .replacen("/_ping", "/containers/create?name=made", 1)
         .replacen("null", "\"application/json\"", 1)
         .replacen("\"length\":0", "\"length\":null", 1);
-    let body = frame(b'D', br#"{"Image":"app","#);
+    let body = encode_frame(b'D', br#"{"Image":"app","#);
     let long = vec![b'x'; 64 * 1024 + 1];
     for (case, bytes) in [
         ("a second header", header_frame(VALID_HEADER)),
-        ("an oversized chunk", frame(b'D', &long)),
-        ("an empty chunk", frame(b'D', b"")),
-        ("an end frame with a payload", frame(b'E', b"x")),
+        ("an oversized chunk", encode_frame(b'D', &long)),
+        ("an empty chunk", encode_frame(b'D', b"")),
+        ("an end frame with a payload", encode_frame(b'E', b"x")),
         ("EOF in the middle of a chunk", frame_with_length(b'D', 100, b"abc")),
     ] {
         let (local, remote) = intruder.request();
@@ -350,7 +350,7 @@ fn front_process_cannot_block_the_engine() {
     for _ in 0..2 * threads {
         let (local, remote) = intruder.request();
         (&local)
-            .write_all(&[header_frame(&export), frame(b'E', b"")].concat())
+            .write_all(&[header_frame(&export), encode_frame(b'E', b"")].concat())
             .unwrap();
         // The export has started and fills the socket buffer, because the test stops reading.
         assert!(read_response_header(&local).contains("\"status\":200"));

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_harness::{request_unix_within, rounds, until};
+use berth_harness::{request_unix_within, short_or_full, until};
 use serde_json::Value;
 
 use crate::TestBench;
@@ -34,14 +34,14 @@ const ACTIONS: [(&str, &[u16]); 8] = [
     ("pause", &[204, 409, 500]),
 ];
 
-fn operations() -> u64 {
+fn operation_count() -> u64 {
     let text = std::env::var("BERTH_STORM_OPERATIONS");
-    text.map_or(rounds(OPERATIONS, FULL_RUN_OPERATIONS), |text| {
+    text.map_or(short_or_full(OPERATIONS, FULL_RUN_OPERATIONS), |text| {
         text.parse().expect("BERTH_STORM_OPERATIONS is a number")
     })
 }
 
-fn state(api: &Api, name: &str) -> Value {
+fn container_state(api: &Api, name: &str) -> Value {
     let document = api.expect_status("GET", &format!("/containers/{name}/json"), "", 200);
     document.json()["State"].clone()
 }
@@ -75,7 +75,7 @@ fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'st
 /// Asserts that inspect matches reality: the process exists in the container's cgroup exactly when it is
 /// reported as running.
 fn assert_state_matches_host(api: &Api, cgroup: &str) {
-    let found = state(api, "box");
+    let found = container_state(api, "box");
     let running = found["Running"] == true;
     let pid = found["Pid"].as_u64().unwrap();
     assert_eq!(running, pid != 0, "{found}");
@@ -98,7 +98,7 @@ fn run_concurrent_operations(flags: &[&str]) {
         &["app", "sh", "-c", script],
     ];
     let id = bench.docker.ok(&create.concat());
-    let count = operations() / CLIENTS;
+    let count = operation_count() / CLIENTS;
     let counts = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|seed| {
@@ -112,7 +112,7 @@ fn run_concurrent_operations(flags: &[&str]) {
     println!("{flags:?}: {counts:?}");
     // The restart policy may leave the container in the `restarting` state for a moment.
     until("the container to settle", TIMEOUT, || {
-        let found = state(&api, "box");
+        let found = container_state(&api, "box");
         (found["Restarting"] == false).then_some(())
     });
     if flags.is_empty() {

@@ -17,7 +17,7 @@ use berth_harness::{SavedImage, SavedImages, enter_new_netns, is_full_run, run, 
 use serde_json::{Value, json};
 
 use crate::TestBench;
-use cases::{Builder, Case, UNEXPLAINED, case_file_path, parse, render, write_context};
+use cases::{Builder, Case, MISSING_REASON_PLACEHOLDER, case_file_path, parse, render, write_context};
 use server::Server;
 
 /// Timeout per build.
@@ -95,7 +95,7 @@ const TOOL_NAMES: [&str; 40] = [
 ];
 
 /// The base images that the cases use.
-const BASES: &str = include_str!("cases/builds/bases.txt");
+const BASE_IMAGE_DEFINITIONS: &str = include_str!("cases/builds/bases.txt");
 
 /// Mount points that BuildKit creates for `RUN` and leaves in the image.
 const BUILDKIT_MOUNT_POINTS: [&str; 3] = [
@@ -105,7 +105,7 @@ const BUILDKIT_MOUNT_POINTS: [&str; 3] = [
 ];
 
 /// The image config fields that are compared.
-const FIELDS: [&str; 12] = [
+const COMPARED_CONFIG_FIELDS: [&str; 12] = [
     "Cmd",
     "Entrypoint",
     "Env",
@@ -132,7 +132,11 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
     let sum = run(Command::new("sha256sum").arg(dir.join("layer.tar")), BUILD_TIMEOUT);
     let layer = format!("sha256:{}", sum.stdout.split(' ').next().unwrap());
     let mut manifest = Vec::new();
-    for (number, line) in BASES.lines().filter(|line| !line.starts_with('#')).enumerate() {
+    for (number, line) in BASE_IMAGE_DEFINITIONS
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .enumerate()
+    {
         let (names, config) = line.split_once(" | ").unwrap();
         let names: Vec<&str> = names.split(' ').collect();
         let config: Value = serde_json::from_str(config).unwrap();
@@ -171,7 +175,7 @@ fn use_buildkit() -> bool {
 }
 
 /// Removes a leading `# syntax=docker/dockerfile` line, so BuildKit uses its built-in frontend instead of pulling one.
-fn drop_syntax(dockerfile: &Path) {
+fn remove_syntax_directive(dockerfile: &Path) {
     let text = std::fs::read_to_string(dockerfile).unwrap_or_default();
     if let Some((first, rest)) = text.split_once('\n')
         && first.contains("syntax=docker/dockerfile")
@@ -191,7 +195,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
             let dir = bench.scratch.join(&case.name());
             write_context(case, &dir, &server.address());
             if is_buildkit {
-                drop_syntax(&dir.join("Dockerfile"));
+                remove_syntax_directive(&dir.join("Dockerfile"));
             }
             let tag = format!("case/{}:1", case.name());
             let mut command = bench.docker.command(&["build", "-t", &tag]);
@@ -203,7 +207,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
             let built = run(&mut command, BUILD_TIMEOUT);
             if built.code != 0 {
                 let output = built.stderr.replace(&server.address(), "SERVER");
-                let output = without_paths(&output, &bench.scratch.path().to_string_lossy());
+                let output = mask_scratch_paths(&output, &bench.scratch.path().to_string_lossy());
                 failures.insert(case.name(), format!("= {}\n{}", built.code, last_line(&output)));
             }
         }
@@ -237,7 +241,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
 }
 
 /// Replaces every path under the temporary directory with `SCRATCH`, since its name changes between runs.
-fn without_paths(output: &str, dir: &str) -> String {
+fn mask_scratch_paths(output: &str, dir: &str) -> String {
     let mut parts = output.split(dir);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |done, part| {
@@ -255,7 +259,7 @@ fn last_line(output: &str) -> String {
 /// Describes an image as text: its config and the files that differ from the common base image.
 fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     let mut text = String::new();
-    for name in FIELDS {
+    for name in COMPARED_CONFIG_FIELDS {
         let value = &image.config["config"][name];
         let is_empty = match value {
             Value::Null => true,
@@ -295,7 +299,7 @@ fn without_lines(described: &str, lines: &[&str]) -> String {
 }
 
 /// Compares the results with the recorded ones, and rewrites the recordings if `RECORD` is set.
-fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec<String>) {
+fn compare_with_recordings(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec<String>) {
     let record = std::env::var_os("RECORD").is_some();
     let mut mismatches = String::new();
     let cases = files.values_mut().flatten();
@@ -319,12 +323,16 @@ fn compare(files: &mut BTreeMap<&str, Vec<Case>>, builder: Builder, results: Vec
     }
     if record {
         for (name, cases) in files.iter_mut() {
-            cases.iter_mut().for_each(Case::drop_equal);
+            cases.iter_mut().for_each(Case::remove_redundant_results);
             std::fs::write(case_file_path(name), render(cases)).unwrap();
         }
     }
     for case in files.values().flatten() {
-        assert!(!case.is_unexplained(), "{}: {UNEXPLAINED}", case.title);
+        assert!(
+            !case.has_unexplained_difference(),
+            "{}: {MISSING_REASON_PLACEHOLDER}",
+            case.title
+        );
     }
     assert!(mismatches.is_empty() || record, "{mismatches}");
 }
@@ -353,7 +361,7 @@ fn dockerfile_corpus_matches_recorded_images() {
         (true, false) => Builder::Dockerd,
         (false, _) => Builder::Berth,
     };
-    compare(&mut files, builder, results);
+    compare_with_recordings(&mut files, builder, results);
     bench.finish();
 }
 

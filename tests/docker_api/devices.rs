@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{TestBench, skip_on_reference};
 
-fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
+fn run_shell_script(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
@@ -21,8 +21,8 @@ fn assert_run_fails(bench: &TestBench, flags: &[&str], message: &str) {
 }
 
 /// Reads a field of `/proc/self/status` inside a container.
-fn status(bench: &TestBench, flags: &[&str], field: &str) -> String {
-    let line = sh(bench, flags, &format!("grep {field}: /proc/self/status"));
+fn read_proc_status_field(bench: &TestBench, flags: &[&str], field: &str) -> String {
+    let line = run_shell_script(bench, flags, &format!("grep {field}: /proc/self/status"));
     line.split_whitespace().nth(1).unwrap_or_default().to_owned()
 }
 
@@ -38,8 +38,11 @@ fn device_flags_grant_access_to_host_devices() {
     let bench = TestBench::new();
     // Map `/dev/zero` to a different path in the container.
     let read = "head -c 3 /dev/nought > /dev/null && echo read";
-    assert_eq!(sh(&bench, &["--device", "/dev/zero:/dev/nought"], read), "read");
-    assert!(sh(&bench, &["--device", "/dev/zero:/dev/deep/er"], "ls -l /dev/deep/er").starts_with("crw"));
+    assert_eq!(
+        run_shell_script(&bench, &["--device", "/dev/zero:/dev/nought"], read),
+        "read"
+    );
+    assert!(run_shell_script(&bench, &["--device", "/dev/zero:/dev/deep/er"], "ls -l /dev/deep/er").starts_with("crw"));
     // A device that containers lack by default: without `--device`, a node with the same major and minor
     // cannot be opened.
     let (path, node) = (
@@ -47,22 +50,28 @@ fn device_flags_grant_access_to_host_devices() {
         "mknod /tmp/n c 10 237; head -c 0 < /tmp/n && echo opened; true",
     );
     assert!(fs::exists(path).unwrap(), "the test needs {path}");
-    assert_eq!(sh(&bench, &[], &format!("({node}) 2>/dev/null; true")), "");
     assert_eq!(
-        sh(
+        run_shell_script(&bench, &[], &format!("({node}) 2>/dev/null; true")),
+        ""
+    );
+    assert_eq!(
+        run_shell_script(
             &bench,
             &["--device", path],
             &format!("head -c 0 < {path} && echo opened")
         ),
         "opened"
     );
-    let mknod_only = sh(
+    let mknod_only = run_shell_script(
         &bench,
         &["--device", &format!("{path}:{path}:m")],
         &format!("(head -c 0 < {path} && echo opened) 2>/dev/null; true"),
     );
     assert_eq!(mknod_only, "");
-    assert_eq!(sh(&bench, &["--device-cgroup-rule", "c 10:237 rwm"], node), "opened");
+    assert_eq!(
+        run_shell_script(&bench, &["--device-cgroup-rule", "c 10:237 rwm"], node),
+        "opened"
+    );
     assert_run_fails(
         &bench,
         &["--device", "/dev/there-is-none"],
@@ -79,9 +88,12 @@ fn privileged_mode_grants_all_daemon_privileges() {
     }
     let bench = TestBench::new();
     let privileged = ["--privileged"];
-    assert_eq!(status(&bench, &privileged, "CapEff"), own_bounding_set());
-    assert_eq!(status(&bench, &privileged, "Seccomp"), "0");
-    let mounts = sh(&bench, &privileged, "cat /proc/self/mountinfo");
+    assert_eq!(
+        read_proc_status_field(&bench, &privileged, "CapEff"),
+        own_bounding_set()
+    );
+    assert_eq!(read_proc_status_field(&bench, &privileged, "Seccomp"), "0");
+    let mounts = run_shell_script(&bench, &privileged, "cat /proc/self/mountinfo");
     let of = |target: &str| {
         mounts
             .lines()
@@ -96,7 +108,7 @@ fn privileged_mode_grants_all_daemon_privileges() {
         .find(|line| line.split(' ').nth(4) == Some("/sys"))
         .unwrap();
     assert!(sys.contains(" rw,"), "{sys}");
-    let devices = sh(&bench, &privileged, "ls /dev");
+    let devices = run_shell_script(&bench, &privileged, "ls /dev");
     for name in ["kmsg", "loop-control", "null", "pts"] {
         assert!(
             devices.lines().any(|line| line == name),
@@ -104,10 +116,10 @@ fn privileged_mode_grants_all_daemon_privileges() {
         );
     }
     assert_eq!(
-        sh(&bench, &privileged, "mount -t tmpfs none /tmp && echo mounted"),
+        run_shell_script(&bench, &privileged, "mount -t tmpfs none /tmp && echo mounted"),
         "mounted"
     );
-    assert_eq!(sh(&bench, &privileged, "echo $$"), "1", "namespaces stay");
+    assert_eq!(run_shell_script(&bench, &privileged, "echo $$"), "1", "namespaces stay");
     let masked = bench
         .docker
         .ok(&["create", "--name", "priv", "--privileged", "app", "true"]);
@@ -142,13 +154,16 @@ fn capabilities_are_added_and_dropped_in_every_spelling() {
         (vec!["--cap-drop", "all"], "0000000000000000"),
         (vec!["--cap-drop", "ALL", "--cap-add", "NET_RAW"], "0000000000002000"),
     ] {
-        assert_eq!(status(&bench, &flags, "CapEff"), expected, "{flags:?}");
+        assert_eq!(read_proc_status_field(&bench, &flags, "CapEff"), expected, "{flags:?}");
     }
     if !bench
         .engine
-        .differs("runc cannot grant capabilities that the host lacks")
+        .skip_if_reference_differs("runc cannot grant capabilities that the host lacks")
     {
-        assert_eq!(status(&bench, &["--cap-add", "ALL"], "CapEff"), own_bounding_set());
+        assert_eq!(
+            read_proc_status_field(&bench, &["--cap-add", "ALL"], "CapEff"),
+            own_bounding_set()
+        );
     }
     assert_run_fails(&bench, &["--cap-add", "NONSENSE"], "unknown capability");
     bench.finish();
@@ -159,27 +174,27 @@ fn all_security_opt_forms_are_handled() {
     let bench = TestBench::new();
     for option in ["no-new-privileges", "no-new-privileges=true", "no-new-privileges:true"] {
         assert_eq!(
-            status(&bench, &["--security-opt", option], "NoNewPrivs"),
+            read_proc_status_field(&bench, &["--security-opt", option], "NoNewPrivs"),
             "1",
             "{option}"
         );
     }
     assert_eq!(
-        status(&bench, &["--security-opt", "no-new-privileges=false"], "NoNewPrivs"),
+        read_proc_status_field(&bench, &["--security-opt", "no-new-privileges=false"], "NoNewPrivs"),
         "0"
     );
     for option in ["label=disable", "label=type:svirt_apache", "apparmor=unconfined"] {
-        sh(&bench, &["--security-opt", option], "true");
+        run_shell_script(&bench, &["--security-opt", option], "true");
     }
     if !fs::exists("/sys/kernel/security/apparmor").unwrap_or(false)
         && !bench
             .engine
-            .differs("dockerd ignores a profile that the host cannot apply")
+            .skip_if_reference_differs("dockerd ignores a profile that the host cannot apply")
     {
         assert_run_fails(&bench, &["--security-opt", "apparmor=docker-default"], "AppArmor");
     }
     assert_run_fails(&bench, &["--security-opt", "foo=bar"], "invalid --security-opt");
-    let open = sh(
+    let open = run_shell_script(
         &bench,
         &["--security-opt", "systempaths=unconfined"],
         "cat /proc/self/mountinfo",
@@ -193,8 +208,14 @@ fn all_security_opt_forms_are_handled() {
         .docker
         .run(&["run", "--rm", "--security-opt", &option, "app", "mkdir", "/x"]);
     assert!(own.code != 0 && own.stderr.contains("No space left"), "{}", own.stderr);
-    assert_eq!(status(&bench, &["--security-opt", &option], "Seccomp"), "2");
-    if !bench.engine.differs("dockerd does not warn about unknown syscalls") {
+    assert_eq!(
+        read_proc_status_field(&bench, &["--security-opt", &option], "Seccomp"),
+        "2"
+    );
+    if !bench
+        .engine
+        .skip_if_reference_differs("dockerd does not warn about unknown syscalls")
+    {
         fs::write(&profile, text.replace("mkdirat", "mkdri")).unwrap();
         let created = bench.docker.run(&["create", "--security-opt", &option, "app", "true"]);
         assert!(created.stderr.contains("no effect on them: mkdri"), "{created:?}");
@@ -215,7 +236,7 @@ fn ulimits_groups_and_sysctls_are_applied() {
         "--ulimit",
         "nofile=100:200",
     ];
-    let shown = sh(&bench, &flags, "id; ulimit -n; ulimit -Hn");
+    let shown = run_shell_script(&bench, &flags, "id; ulimit -n; ulimit -Hn");
     assert!(shown.contains("2000(extra)") && shown.contains("4711"), "{shown}");
     assert!(shown.ends_with("100\n200"), "{shown}");
     let flags = [
@@ -227,7 +248,7 @@ fn ulimits_groups_and_sysctls_are_applied() {
         "500",
     ];
     let script = "cat /proc/sys/net/ipv4/ip_forward /proc/self/oom_score_adj; grep /dev/shm /proc/mounts";
-    let shown = sh(&bench, &flags, script);
+    let shown = run_shell_script(&bench, &flags, script);
     assert!(
         shown.starts_with("1\n500\n") && shown.contains("size=32768k"),
         "{shown}"
@@ -242,7 +263,7 @@ fn init_reaps_orphans_and_forwards_signals() {
     // Wait for the orphan to be reaped; a zombie would keep its `/proc` entry forever.
     let script = "orphan=$(sh -c 'sleep 0 > /dev/null & echo $!'); while test -d /proc/$orphan; do true; done; \
                   echo $$ reaped";
-    let seen = sh(&bench, &["--init"], script);
+    let seen = run_shell_script(&bench, &["--init"], script);
     assert!(seen.ends_with(" reaped") && !seen.starts_with("1 "), "{seen}");
     assert_eq!(
         docker.run(&["run", "--rm", "--init", "app", "sh", "-c", "exit 7"]).code,

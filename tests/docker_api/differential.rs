@@ -40,11 +40,11 @@ const RACY_CLIENT_MESSAGES: [&str; 2] = [
 const NOT_SUPPORTED_MESSAGE: &str = "is not supported yet";
 
 /// Placeholder for a reason that a developer must fill in.
-const UNEXPLAINED: &str = "not explained";
+const MISSING_REASON_PLACEHOLDER: &str = "not explained";
 
 impl Case {
     /// Whether Berth may reject this case as unsupported. Otherwise it must match dockerd.
-    fn is_pending(&self) -> bool {
+    fn may_be_unsupported(&self) -> bool {
         self.deviation
             .as_ref()
             .is_some_and(|(why, _)| why == "not supported yet")
@@ -129,7 +129,7 @@ fn normalize(text: &str) -> String {
         let mut plain = String::new();
         while let Some(first) = rest.chars().next() {
             let in_word = before.is_ascii_alphanumeric();
-            let found = if in_word { None } else { match_variable(rest) };
+            let found = if in_word { None } else { match_run_specific_value(rest) };
             let (taken, shown) = found.unwrap_or((first.len_utf8(), ""));
             before = rest[..taken].chars().last().unwrap_or(' ');
             plain.push_str(if found.is_some() { shown } else { &rest[..taken] });
@@ -138,7 +138,7 @@ fn normalize(text: &str) -> String {
         if RACY_CLIENT_MESSAGES.iter().any(|fragments| plain.ends_with(fragments)) {
             continue;
         }
-        let plain = without_runc(&plain);
+        let plain = strip_runc_error_wrappers(&plain);
         let fragments: Vec<&str> = plain
             .split("  ")
             .map(str::trim)
@@ -150,7 +150,7 @@ fn normalize(text: &str) -> String {
 }
 
 /// Strips the wrapper text that runc and the shim add to error messages.
-fn without_runc(line: &str) -> String {
+fn strip_runc_error_wrappers(line: &str) -> String {
     let mut line = line.to_owned();
     for message in [
         "failed to create shim task: ",
@@ -167,7 +167,7 @@ fn without_runc(line: &str) -> String {
 }
 
 /// If the text starts with a run-specific value, returns its length and placeholder.
-fn match_variable(text: &str) -> Option<(usize, &'static str)> {
+fn match_run_specific_value(text: &str) -> Option<(usize, &'static str)> {
     for (phrase, placeholder) in [("Less than a second", "AGE"), ("About a minute", "AGE")] {
         if text.starts_with(phrase) {
             return Some((phrase.len(), placeholder));
@@ -265,7 +265,7 @@ fn write_docker_wrapper(bench: &TestBench) {
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-fn check(name: &str) {
+fn check_case_file(name: &str) {
     // A private network namespace avoids conflicts with the cases' ports and subnets.
     enter_new_netns();
     // The transcripts were recorded with Debian's Docker CLI.
@@ -292,18 +292,21 @@ fn check(name: &str) {
             .as_ref()
             .map_or(&case.transcript, |(_, transcript)| transcript);
         if actual == *expected
-            || case.is_pending() && (actual == case.transcript || actual.contains(NOT_SUPPORTED_MESSAGE))
+            || case.may_be_unsupported() && (actual == case.transcript || actual.contains(NOT_SUPPORTED_MESSAGE))
         {
             continue;
         }
         report_mismatch(&mut mismatches, &case.line, expected, &actual);
         if record {
-            let why = case.deviation.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
+            let why = case
+                .deviation
+                .take()
+                .map_or(MISSING_REASON_PLACEHOLDER.to_owned(), |(why, _)| why);
             case.deviation = Some((why, actual)).filter(|(_, actual)| *actual != case.transcript);
         }
     }
     if record {
-        for case in cases.iter_mut().filter(|case| !case.is_pending()) {
+        for case in cases.iter_mut().filter(|case| !case.may_be_unsupported()) {
             case.deviation = case
                 .deviation
                 .take()
@@ -311,9 +314,9 @@ fn check(name: &str) {
         }
         std::fs::write(&path, render(&cases)).unwrap();
     }
-    for case in cases.iter().filter(|case| !case.is_pending()) {
+    for case in cases.iter().filter(|case| !case.may_be_unsupported()) {
         if let Some((why, transcript)) = &case.deviation {
-            assert_ne!(why, UNEXPLAINED, "{}", case.line);
+            assert_ne!(why, MISSING_REASON_PLACEHOLDER, "{}", case.line);
             assert_ne!(
                 *transcript, case.transcript,
                 "{}: no difference any more: {why}",
@@ -327,57 +330,57 @@ fn check(name: &str) {
 
 #[test]
 fn create_and_run_errors() {
-    check("create");
+    check_case_file("create");
 }
 
 #[test]
 fn container_lifecycle_and_listing() {
-    check("state");
+    check_case_file("state");
 }
 
 #[test]
 fn container_inspect_output() {
-    check("inspect");
+    check_case_file("inspect");
 }
 
 #[test]
 fn images_and_their_names() {
-    check("images");
+    check_case_file("images");
 }
 
 #[test]
 fn volumes_and_networks() {
-    check("volumes");
+    check_case_file("volumes");
 }
 
 #[test]
 fn exec_logs_files_and_events() {
-    check("exec");
+    check_case_file("exec");
 }
 
 #[test]
 fn lists_with_each_filter_and_format() {
-    check("lists");
+    check_case_file("lists");
 }
 
 #[test]
 fn fields_that_scripts_read() {
-    check("fields");
+    check_case_file("fields");
 }
 
 #[test]
 fn logs_waits_and_exit_codes() {
-    check("streams");
+    check_case_file("streams");
 }
 
 #[test]
 fn changes_prunes_and_events() {
-    check("changes");
+    check_case_file("changes");
 }
 
 #[test]
 fn invalid_flags() {
-    check("flags");
+    check_case_file("flags");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use berth_harness::until;
 
-use crate::networks::{subnet, subnet_address};
+use crate::networks::{subnet_address, unique_subnet};
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const MAX_TCP_CONNECTIONS: usize = 16;
 const RECORD_COUNT: u8 = 100;
 
 /// Builds an A query, optionally with an EDNS UDP payload size.
-fn query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
+fn build_dns_query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
     let mut bytes = vec![0xab, 0xcd, 1, 0, 0, 1, 0, 0, 0, 0, 0, u8::from(udp_size.is_some())];
     for label in name.split('.') {
         bytes.push(u8::try_from(label.len()).unwrap());
@@ -45,7 +45,7 @@ fn summarize(response: &[u8]) -> String {
     format!("{kind} {}", u16::from_be_bytes([response[6], response[7]]))
 }
 
-fn framed(message: &[u8]) -> Vec<u8> {
+fn with_length_prefix(message: &[u8]) -> Vec<u8> {
     let length = u16::try_from(message.len()).unwrap();
     [&length.to_be_bytes()[..], message].concat()
 }
@@ -86,7 +86,7 @@ fn start_dns_server(address: &str) {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             while let Ok(query) = read_framed(&mut stream) {
-                let _ = stream.write_all(&framed(&build_response(&query, RECORD_COUNT)));
+                let _ = stream.write_all(&with_length_prefix(&build_response(&query, RECORD_COUNT)));
             }
         }
     });
@@ -122,13 +122,13 @@ fn connect() -> TcpStream {
 }
 
 fn query_tcp(stream: &mut TcpStream, query: &[u8]) -> Vec<u8> {
-    stream.write_all(&framed(query)).unwrap();
+    stream.write_all(&with_length_prefix(query)).unwrap();
     read_framed(stream).unwrap()
 }
 
 fn start_with_dns() -> TestBench {
     let bench = TestBench::new();
-    let subnet = subnet(&bench, 1);
+    let subnet = unique_subnet(&bench, 1);
     bench.docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     let server = subnet_address(&subnet, 53).replacen("10.", "127.", 1);
     start_dns_server(&server);
@@ -158,7 +158,7 @@ fn large_dns_responses_need_tcp_or_edns() {
     let bench = start_with_dns();
     in_container_netns(&bench, "user", || {
         for (udp_size, expected) in [(None, "cut 0"), (Some(600), "cut 35"), (Some(4096), "whole 100")] {
-            let response = query_udp(&query("long.example", udp_size));
+            let response = query_udp(&build_dns_query("long.example", udp_size));
             assert_eq!(summarize(&response), expected, "{udp_size:?}");
             assert!(response.len() <= usize::from(udp_size.unwrap_or(512)), "{udp_size:?}");
         }
@@ -170,7 +170,7 @@ fn large_dns_responses_need_tcp_or_edns() {
             ("user.net", "whole 1"),
         ] {
             assert_eq!(
-                summarize(&query_tcp(&mut stream, &query(name, None))),
+                summarize(&query_tcp(&mut stream, &build_dns_query(name, None))),
                 expected,
                 "{name}"
             );
@@ -186,7 +186,7 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
     }
     let bench = start_with_dns();
     in_container_netns(&bench, "user", || {
-        let query = query("web", None);
+        let query = build_dns_query("web", None);
         for garbage in [
             &[0, 5, 1, 2, 3, 4, 5][..],
             &[0xff, 0xff, 0, 0],
@@ -206,7 +206,9 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
         assert!(matches!(ended, Ok(0)), "{ended:?}");
     });
     until("a DNS response for the other container", TIMEOUT, || {
-        let response = in_container_netns(&bench, "web", || query_tcp(&mut connect(), &query("user", None)));
+        let response = in_container_netns(&bench, "web", || {
+            query_tcp(&mut connect(), &build_dns_query("user", None))
+        });
         (summarize(&response) == "whole 1").then_some(())
     });
     bench.finish();

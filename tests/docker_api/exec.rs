@@ -188,7 +188,7 @@ fn exit_codes_and_messages_of_exec() {
         );
         let (code, text) = exec(&["box", "nosuch"]);
         assert!(
-            (code == 127 || code == 126 && bench.engine.differs("dockerd 20.10 says 126"))
+            (code == 127 || code == 126 && bench.engine.skip_if_reference_differs("dockerd 20.10 says 126"))
                 && text.contains("executable file not found in $PATH"),
             "{code} {text}"
         );

@@ -103,7 +103,10 @@ fn unsupported_options_are_rejected_by_name() {
         );
     }
     assert_eq!(bench.docker.ok(&["ps", "-aq"]), "");
-    if !bench.engine.differs("dockerd accepts any string as cgroup parent") {
+    if !bench
+        .engine
+        .skip_if_reference_differs("dockerd accepts any string as cgroup parent")
+    {
         assert_fails(
             &bench,
             &["create", "--cgroup-parent", "/x/../y", "app", "true"],
@@ -141,7 +144,10 @@ fn malformed_requests_get_json_error_responses() {
         ("POST", "/v1.41/images/create?fromSrc=-&repo=Bad!Name", b"junk", 400),
     ] {
         let response = request_unix(&socket, method, target, &json, body).unwrap();
-        let unclassified = response.status == 500 && bench.engine.differs("dockerd returns 500 for malformed requests");
+        let unclassified = response.status == 500
+            && bench
+                .engine
+                .skip_if_reference_differs("dockerd returns 500 for malformed requests");
         assert!(
             response.status == status || unclassified,
             "{method} {target}: {} {}",

@@ -56,7 +56,7 @@ impl SmallDiskEngine {
         }
     }
 
-    fn state(&self, name: &str) -> String {
+    fn container_state(&self, name: &str) -> String {
         self.docker
             .ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", name])
     }
@@ -89,16 +89,16 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     assert_eq!(docker.ok(&["ps", "--format", "{{.Names}}"]), "tells\ntalks\nstays");
     assert!(docker.ok(&["logs", "talks"]).starts_with("word\nword\n"));
     docker.ok(&["stop", "talks"]);
-    assert_eq!(small.state("talks"), "exited 5");
+    assert_eq!(small.container_state("talks"), "exited 5");
     // The engine can restart repeatedly on a full disk and adopts the running containers.
     for _ in 0..3 {
         small.engine.kill();
         small.engine.restart();
     }
-    assert_eq!(small.state("renamed"), "created 0");
+    assert_eq!(small.container_state("renamed"), "created 0");
     assert_eq!(docker.ok(&["exec", "stays", "echo", "there"]), "there");
-    assert_eq!(small.state("talks"), "exited 5");
-    assert_eq!(small.state("waits"), "created 128");
+    assert_eq!(small.container_state("talks"), "exited 5");
+    assert_eq!(small.container_state("waits"), "created 128");
     docker.ok(&["rm", "talks"]);
     std::fs::remove_file(fill_file).unwrap();
     // Once space is freed, everything works without an engine restart, and the container log reports the dropped lines.
@@ -112,11 +112,11 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
         (ran.code == 0).then_some(())
     });
     docker.ok(&["start", "waits"]);
-    assert_eq!(small.state("waits"), "running 0");
+    assert_eq!(small.container_state("waits"), "running 0");
     small.engine.kill();
     small.engine.restart();
-    assert_eq!(small.state("stays"), "running 0");
-    assert_eq!(small.state("waits"), "running 0");
+    assert_eq!(small.container_state("stays"), "running 0");
+    assert_eq!(small.container_state("waits"), "running 0");
     let all = docker.ok(&["ps", "-aq"]);
     for id in all.lines() {
         docker.ok(&["rm", "-f", id]);

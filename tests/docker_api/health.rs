@@ -69,7 +69,7 @@ fn probe_results_determine_health_status() {
             let good = |entry: &Value| entry["ExitCode"] == 0;
             (log.len() == 5 && log.iter().all(good)).then_some(())
         });
-        let output = events(bench, "box");
+        let output = container_events(bench, "box");
         let position = |text: &str| output.find(text).unwrap_or_else(|| panic!("{text} in {output}"));
         assert!(position("health_status: unhealthy") < position("health_status: healthy"));
         assert!(docker.ok(&["inspect", "--format", "{{.ExecIDs}}", "box"]).len() < 200);
@@ -85,7 +85,7 @@ fn probe_results_determine_health_status() {
     });
 }
 
-fn events(bench: &TestBench, name: &str) -> String {
+fn container_events(bench: &TestBench, name: &str) -> String {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap();
@@ -122,7 +122,9 @@ fn a_probe_that_hangs_is_killed() {
         assert!(
             output == "Health check exceeded timeout (1s): begun\n"
                 || output == "Health check exceeded timeout (1s)"
-                    && bench.engine.differs("dockerd 20.10 drops the probe's output"),
+                    && bench
+                        .engine
+                        .skip_if_reference_differs("dockerd 20.10 drops the probe's output"),
             "{output}"
         );
         // Each timed-out probe's shell is killed, so at most the current one is running.

@@ -154,7 +154,7 @@ fn placeholder_credentials_are_treated_as_anonymous() {
 }
 
 /// Serves one file over HTTP and returns its URL.
-fn serve(file: &Path) -> String {
+fn serve_file_over_http(file: &Path) -> String {
     let content = fs::read(file).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -179,7 +179,7 @@ fn import_from_url_and_for_another_platform() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
         let archive = bench.scratch.join("rootfs.tar");
-        let url = serve(&archive);
+        let url = serve_file_over_http(&archive);
         let output = docker.ok(&["import", &url, "fetched:1"]);
         assert!(
             output.starts_with(&format!("Downloading from {url}")) && output.contains("sha256:"),
@@ -195,7 +195,10 @@ fn import_from_url_and_for_another_platform() {
             .run(&["import", "http://127.0.0.1:1/nothing.tar"])
             .assert_fails("refused");
         let file = archive.to_string_lossy().into_owned();
-        if !bench.engine.differs("dockerd 20.10 uses the host's architecture") {
+        if !bench
+            .engine
+            .skip_if_reference_differs("dockerd 20.10 uses the host's architecture")
+        {
             docker.ok(&["import", "--platform", "linux/armhf", &file, "arm"]);
             assert_eq!(inspected("arm"), "linux/arm Imported from -");
         }
@@ -210,7 +213,7 @@ fn berth_cli_imports_from_url() {
         return;
     }
     let bench = TestBench::new();
-    let url = serve(&bench.scratch.join("rootfs.tar"));
+    let url = serve_file_over_http(&bench.scratch.join("rootfs.tar"));
     let imported = crate::registry::run_berth(&bench, &["import", &url, "fetched:1"]);
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
     assert_eq!(bench.docker.ok(&["run", "--rm", "fetched:1", "echo", "ran"]), "ran");

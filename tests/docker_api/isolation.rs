@@ -4,7 +4,7 @@ use berth_harness::{Hosts, need_root};
 
 use crate::{TestBench, berth, skip_on_reference};
 
-fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
+fn run_shell_script(bench: &TestBench, flags: &[&str], script: &str) -> String {
     let line = [&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat();
     bench.docker.ok(&line)
 }
@@ -12,7 +12,7 @@ fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
 #[test]
 fn default_capabilities_match_docker() {
     let bench = TestBench::new();
-    let status = sh(&bench, &[], "cat /proc/self/status");
+    let status = run_shell_script(&bench, &[], "cat /proc/self/status");
     for expected in [
         "CapInh:\t0000000000000000",
         "CapPrm:\t00000000a80425fb",
@@ -24,19 +24,19 @@ fn default_capabilities_match_docker() {
     ] {
         assert!(status.contains(expected), "{expected} is missing in\n{status}");
     }
-    let user = sh(&bench, &["--user", "app"], "id; cat /proc/self/status");
+    let user = run_shell_script(&bench, &["--user", "app"], "id; cat /proc/self/status");
     assert!(
         user.starts_with("uid=1000(app) gid=1000(app) groups=") && user.contains("2000(extra)"),
         "{user}"
     );
     assert!(user.contains("CapEff:\t0000000000000000"), "{user}");
-    let none = sh(
+    let none = run_shell_script(
         &bench,
         &["--security-opt", "no-new-privileges"],
         "cat /proc/self/status",
     );
     assert!(none.contains("NoNewPrivs:\t1"), "{none}");
-    let dropped = sh(
+    let dropped = run_shell_script(
         &bench,
         &["--cap-drop", "ALL", "--cap-add", "CHOWN"],
         "cat /proc/self/status",
@@ -49,7 +49,7 @@ fn default_capabilities_match_docker() {
 fn container_has_its_own_namespaces() {
     let bench = TestBench::new();
     for kind in ["pid", "mnt", "net", "uts", "ipc", "cgroup"] {
-        let inside = sh(
+        let inside = run_shell_script(
             &bench,
             &[],
             &format!("readlink /proc/self/ns/{kind} || ls -l /proc/self/ns/{kind}"),
@@ -60,17 +60,17 @@ fn container_has_its_own_namespaces() {
         let shared = kind == "cgroup"
             && bench
                 .engine
-                .differs("dockerd shares the cgroup namespace on cgroup v1 hosts");
+                .skip_if_reference_differs("dockerd shares the cgroup namespace on cgroup v1 hosts");
         assert!(shared || !inside.contains(&*outside), "{kind} is the host's: {inside}");
     }
     // Without `--userns-remap` the container shares the host's user namespace.
     let users = std::fs::read_link("/proc/thread-self/ns/user").unwrap();
     assert_eq!(
-        sh(&bench, &[], "echo $$; busybox readlink /proc/self/ns/user"),
+        run_shell_script(&bench, &[], "echo $$; busybox readlink /proc/self/ns/user"),
         format!("1\n{}", users.display())
     );
     assert_eq!(
-        sh(&bench, &["--hostname", "box"], "hostname; cat /etc/hostname"),
+        run_shell_script(&bench, &["--hostname", "box"], "hostname; cat /etc/hostname"),
         "box\nbox"
     );
     bench.finish();
@@ -79,7 +79,7 @@ fn container_has_its_own_namespaces() {
 #[test]
 fn container_has_standard_mounts_and_devices() {
     let bench = TestBench::new();
-    let mounts = sh(&bench, &[], "cat /proc/self/mountinfo");
+    let mounts = run_shell_script(&bench, &[], "cat /proc/self/mountinfo");
     for (target, expected) in [
         ("/", "overlay"),
         ("/proc", "nosuid,nodev,noexec"),
@@ -100,7 +100,7 @@ fn container_has_standard_mounts_and_devices() {
         let line = line.unwrap_or_else(|| panic!("no mount at {target} in\n{mounts}"));
         assert!(line.contains(expected), "{expected} is missing in {line}");
     }
-    let devices = sh(&bench, &[], "ls /dev");
+    let devices = run_shell_script(&bench, &[], "ls /dev");
     // Ignore `/dev/core`: it links to `/proc/kcore`, which not every kernel has.
     let devices: Vec<&str> = devices.split_whitespace().filter(|name| *name != "core").collect();
     assert_eq!(
@@ -110,14 +110,14 @@ fn container_has_standard_mounts_and_devices() {
             "urandom", "zero"
         ]
     );
-    let denied = sh(
+    let denied = run_shell_script(
         &bench,
         &[],
         "mknod /tmp/disk b 254 0; head -c 1 /tmp/disk; echo 1 > /proc/sys/kernel/hostname; true",
     );
     assert_eq!(denied, "");
     assert_eq!(
-        sh(&bench, &["--read-only"], "touch /x 2>/dev/null || echo refused"),
+        run_shell_script(&bench, &["--read-only"], "touch /x 2>/dev/null || echo refused"),
         "refused"
     );
     bench.finish();
@@ -141,7 +141,7 @@ fn forbidden_syscalls_are_denied() {
         "/proc/self/status",
     ]);
     assert_eq!(unconfined.stdout, "Seccomp:\t0\n", "{}", unconfined.stderr);
-    let descriptors = sh(&bench, &[], "ls /proc/self/fd | wc -l 2>/dev/null || ls /proc/self/fd");
+    let descriptors = run_shell_script(&bench, &[], "ls /proc/self/fd | wc -l 2>/dev/null || ls /proc/self/fd");
     assert!(!descriptors.contains('9'), "{descriptors}");
     bench.finish();
 }
@@ -189,16 +189,16 @@ fn memory_and_pids_limits_are_enforced() {
 #[test]
 fn none_host_and_bridge_network_modes_work() {
     let bench = TestBench::new();
-    let none = sh(&bench, &["--network", "none"], "ls /sys/class/net; cat /proc/net/dev");
+    let none = run_shell_script(&bench, &["--network", "none"], "ls /sys/class/net; cat /proc/net/dev");
     assert!(none.contains("lo") && !none.contains("eth0"), "{none}");
-    let host = sh(
+    let host = run_shell_script(
         &bench,
         &["--network", "host"],
         "readlink /proc/self/ns/net || ls -l /proc/self/ns/net",
     );
     let outside = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
     assert!(host.contains(&*outside.to_string_lossy()), "{host}");
-    let bridge = sh(&bench, &[], "ip route; ip addr show eth0");
+    let bridge = run_shell_script(&bench, &[], "ip route; ip addr show eth0");
     assert!(bridge.contains("default via"), "{bridge}");
     bench.finish();
 }

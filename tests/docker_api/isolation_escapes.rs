@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::{TestBench, skip_on_reference};
 
-fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
+fn run_shell_script(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
@@ -122,7 +122,7 @@ fn runtime_binary_cannot_be_overwritten() {
     bench.docker.ok(&["rm", "-f", "waits"]);
     // The init binary is visible in the container but read-only.
     assert_eq!(
-        sh(
+        run_shell_script(
             &bench,
             &["--init"],
             "(echo x > /sbin/.berth-init/run) 2>/dev/null || echo refused"
@@ -171,20 +171,20 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
         if script.contains("cgroup/new")
             && bench
                 .engine
-                .differs("the parent directory of dockerd's cgroups is writable")
+                .skip_if_reference_differs("the parent directory of dockerd's cgroups is writable")
         {
             continue;
         }
-        assert_eq!(sh(&bench, &[], script), expected, "{script}");
+        assert_eq!(run_shell_script(&bench, &[], script), expected, "{script}");
     }
     // The runtime leaks no environment variables into the container.
-    let environment = sh(&bench, &[], "env");
+    let environment = run_shell_script(&bench, &[], "env");
     assert!(
         !environment.contains("BERTH") && !environment.contains("LISTEN_"),
         "{environment}"
     );
     // The host's abstract Unix sockets are scoped to its network namespace, so the container sees none.
-    assert_eq!(sh(&bench, &[], "grep -c @ /proc/net/unix; true"), "0");
+    assert_eq!(run_shell_script(&bench, &[], "grep -c @ /proc/net/unix; true"), "0");
     bench.finish();
 }
 

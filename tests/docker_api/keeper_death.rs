@@ -11,7 +11,7 @@ use crate::{TestBench, skip_on_reference};
 
 /// Starts one container of each kind (plain, paused, TTY, `--rm`, ignoring signals, multi-process) and
 /// returns their PIDs.
-fn start_all(bench: &TestBench) -> Vec<u32> {
+fn start_container_of_each_kind(bench: &TestBench) -> Vec<u32> {
     for (name, flags, command) in [
         (
             "plain",
@@ -84,7 +84,7 @@ fn killing_keeper_stops_all_containers_without_leaks() {
         before.bridge_ports.is_empty().then_some(before)
     });
     for engine_dies in [false, true] {
-        let processes = start_all(&bench);
+        let processes = start_container_of_each_kind(&bench);
         let mut clients = [
             spawn_client(&bench, "attached", &["attach", "--no-stdin", "plain"]),
             spawn_client(&bench, "waiting", &["wait", "plain"]),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use berth_harness::{Process, rounds, until};
+use berth_harness::{Process, short_or_full, until};
 
 use crate::{TestBench, skip_on_reference};
 
@@ -29,11 +29,11 @@ fn build_recovers_from_engine_kill_at_every_step() {
     fs::write(dir.join("Dockerfile"), DOCKERFILE).unwrap();
     fs::copy(bench.scratch.join("rootfs.tar"), dir.join("more.tar")).unwrap();
     let path = dir.to_string_lossy().into_owned();
-    for round in 0..rounds(4, 5 * STEPS) {
+    for round in 0..short_or_full(4, 5 * STEPS) {
         // Change a file in the context to invalidate the build cache.
         fs::write(dir.join("files/round"), round.to_string()).unwrap();
         // Rotate through the steps, with a larger stride in the short run.
-        let step = 1 + (round * rounds(3, 1) + 1) % STEPS;
+        let step = 1 + (round * short_or_full(3, 1) + 1) % STEPS;
         let log = bench.scratch.join(&format!("build-{round}.log"));
         let mut build = bench.docker.command(&["build", "-t", "killed", &path]);
         let mut build = Process::start(build.env("DOCKER_BUILDKIT", "0"), &log);

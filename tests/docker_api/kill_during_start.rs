@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use berth_harness::{rounds, until};
+use berth_harness::{short_or_full, until};
 use nix::unistd::Pid;
 
 use crate::kills::{Api, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
@@ -169,7 +169,14 @@ impl StartObserver {
 }
 
 /// Starts a container, kills the engine `delay` after `step`, and returns the step that the start reached.
-fn kill_at(bench: &mut TestBench, api: &Api, keeper: Pid, round: usize, step: StartStep, delay: Duration) -> StartStep {
+fn kill_engine_at_step(
+    bench: &mut TestBench,
+    api: &Api,
+    keeper: Pid,
+    round: usize,
+    step: StartStep,
+    delay: Duration,
+) -> StartStep {
     let name = format!("start{round}");
     let config = r#"{"Image":"app","Cmd":["sleep","1000"],"ExposedPorts":{"80/tcp":{}},
         "HostConfig":{"PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}}}"#;
@@ -255,7 +262,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
     });
     let mut reached: BTreeMap<StartStep, usize> = BTreeMap::new();
     let (started, mut round) = (Instant::now(), 0);
-    let rounds = rounds(ROUNDS, FULL_RUN_ROUNDS);
+    let rounds = short_or_full(ROUNDS, FULL_RUN_ROUNDS);
     fastrand::seed(berth_harness::seed(1));
     for (index, step) in StartStep::ALL.into_iter().enumerate() {
         for attempt in 0..rounds + MAX_EXTRA_ROUNDS {
@@ -271,7 +278,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
             // A step too short to observe may still be hit by a delayed kill aimed at the previous step.
             let target_previous = attempt >= rounds && attempt % 2 == 1;
             let target = StartStep::ALL[index.saturating_sub(usize::from(target_previous))];
-            let at = kill_at(&mut bench, &api, keeper, round, target, Duration::from_nanos(delay));
+            let at = kill_engine_at_step(&mut bench, &api, keeper, round, target, Duration::from_nanos(delay));
             *reached.entry(at).or_insert(0) += 1;
             round += 1;
         }

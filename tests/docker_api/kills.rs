@@ -90,8 +90,8 @@ impl Api {
     }
 }
 
-fn rounds() -> u64 {
-    let default_rounds = berth_harness::rounds(ROUNDS, FULL_RUN_ROUNDS);
+fn kill_round_count() -> u64 {
+    let default_rounds = berth_harness::short_or_full(ROUNDS, FULL_RUN_ROUNDS);
     std::env::var("BERTH_KILL_ROUNDS").map_or(default_rounds, |text| {
         text.parse().expect("BERTH_KILL_ROUNDS is a number")
     })
@@ -268,7 +268,7 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
     let times = measure_step_durations(&api);
     fastrand::seed(berth_harness::seed(1));
     let mut kills_by_step = std::collections::BTreeMap::new();
-    for round in 0..rounds() {
+    for round in 0..kill_round_count() {
         // Target each step in turn, at a random time during it or shortly after.
         let index = usize::try_from(round).unwrap() % LifecycleStep::ALL.len();
         let span = u64::try_from(times[index].as_micros()).unwrap() * 12 / 10;
@@ -324,7 +324,7 @@ fn failing_start_is_rolled_back_after_engine_kill() {
     let mut bench = TestBench::new();
     let api = Api::new(&bench);
     // With a missing executable the start fails in its last step, when the engine may already be dead.
-    for round in (0..10_u64).step_by(berth_harness::rounds(3, 1)) {
+    for round in (0..10_u64).step_by(berth_harness::short_or_full(3, 1)) {
         let name = format!("none{round}");
         let config = r#"{"Image":"app","Cmd":["not-there"]}"#;
         api.expect_status("POST", &format!("/containers/create?name={name}"), config, 201);

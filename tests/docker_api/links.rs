@@ -102,7 +102,10 @@ fn assert_link_follows_restart(bench: &TestBench, address: &str) {
     // A restart assigns a new IP address, and `/etc/hosts` is updated.
     docker.ok(&["restart", "-t", "0", "db"]);
     let second = bench.address("db");
-    if bench.engine.differs("dockerd may give the same address again") {
+    if bench
+        .engine
+        .skip_if_reference_differs("dockerd may give the same address again")
+    {
         return;
     }
     assert_ne!(*address, second);
@@ -144,7 +147,7 @@ fn a_link_needs_a_running_container() {
 fn link_in_user_defined_network_is_a_private_alias() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let subnet = crate::networks::subnet(&bench, 1);
+    let subnet = crate::networks::unique_subnet(&bench, 1);
     docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     docker.ok(&[
         "run",

@@ -46,7 +46,7 @@ impl ThreeHostFixture {
     }
 
     /// Runs the service on a host. It responds with `reply`.
-    fn serve(&self, host: usize, reply: &str) {
+    fn run_service_on_host(&self, host: usize, reply: &str) {
         let script = format!("echo {reply} >/www/who; exec httpd -f -p 6379 -h /www");
         let args = ["run", "-d", "--name", "redis", "-p", "7000:6379", "app", "sh", "-c"];
         self.engines[host].docker.ok(&[&args[..], &[&script]].concat());
@@ -98,7 +98,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     let run = [&run[..], &["httpd", "-f", "-p", "6379", "-h", "/tmp"]].concat();
     let missing = fixture.engines[0].docker.run(&run);
     missing.assert_fails("could not get container for redis: No such container: redis");
-    fixture.serve(1, "second");
+    fixture.run_service_on_host(1, "second");
     fixture.wait_for_registration(true);
     until("the service at the other host", TIMEOUT, || {
         (fixture.engines[0].docker.run(&run).code == 0).then_some(())
@@ -110,7 +110,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     fixture.wait_for_registration(false);
     std::thread::scope(|scope| {
         let pending = scope.spawn(|| fetch_via_link(&fixture.engines[0], "web"));
-        fixture.serve(2, "third");
+        fixture.run_service_on_host(2, "third");
         assert_eq!(pending.join().unwrap().ok(), "third");
     });
     let app = &mut fixture.engines[0];
@@ -123,7 +123,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     );
     check_user_defined_network(&fixture);
     // A local container takes precedence over a registered service of the same name.
-    fixture.serve(0, "here");
+    fixture.run_service_on_host(0, "here");
     let app = &fixture.engines[0];
     app.docker.ok(&[
         "run", "-d", "--name", "near", "--link", "redis:db", "app", "sleep", "1000",
@@ -155,7 +155,7 @@ fn assert_link_hosts_and_env(app: &TestBench) {
 
 fn check_user_defined_network(fixture: &ThreeHostFixture) {
     let app = &fixture.engines[0];
-    let subnet = crate::networks::subnet(app, 1);
+    let subnet = crate::networks::unique_subnet(app, 1);
     app.docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     app.docker.ok(&[
         "run",

@@ -13,7 +13,7 @@ use crate::TestBench;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Binds a fake syslog socket and returns it with the matching `--log-opt` value.
-fn listen(bench: &TestBench) -> (UnixDatagram, String) {
+fn bind_fake_syslog(bench: &TestBench) -> (UnixDatagram, String) {
     let path = bench.scratch.join("log");
     let _ = std::fs::remove_file(&path);
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -30,7 +30,7 @@ fn recv_line(socket: &UnixDatagram) -> String {
 #[test]
 fn syslog_receives_every_line_across_an_outage() {
     let mut bench = TestBench::new();
-    let (socket, address) = listen(&bench);
+    let (socket, address) = bind_fake_syslog(&bench);
     let script = "echo out; echo err >&2; while read word; do echo $word; done";
     bench.docker.ok(&[
         "run",
@@ -70,7 +70,7 @@ fn syslog_receives_every_line_across_an_outage() {
         .docker
         .ok(&["exec", "web", "sh", "-c", "echo while > /proc/1/fd/1"]);
     bench.engine.restart();
-    let (socket, _) = listen(&bench);
+    let (socket, _) = bind_fake_syslog(&bench);
     assert!(recv_line(&socket).ends_with("]: while\n"));
     bench
         .docker
@@ -99,7 +99,7 @@ fn log_burst_reaches_syslog_across_engine_crash() {
     /// More lines than fit in the buffer of an unread socket.
     const LINES: usize = 3000;
     let mut bench = TestBench::new();
-    let (socket, address) = listen(&bench);
+    let (socket, address) = bind_fake_syslog(&bench);
     let script = format!("seq {LINES} > /all; cat /all; sleep 1000");
     let flags = [
         "run",

@@ -11,7 +11,7 @@ use crate::{TestBench, with_each_client};
 /// Timeout for reaching an expected state.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn wait(bench: &TestBench, name: &str) {
+fn wait_for_container_exit(bench: &TestBench, name: &str) {
     bench.docker.ok(&["wait", name]);
 }
 
@@ -24,7 +24,7 @@ fn log_file_sizes(bench: &TestBench, name: &str) -> Vec<u64> {
         .collect()
 }
 
-fn numbers(text: &str) -> Vec<u32> {
+fn parse_number_lines(text: &str) -> Vec<u32> {
     text.lines().map(|line| line.parse().unwrap()).collect()
 }
 
@@ -40,12 +40,12 @@ fn logs_rotate_at_the_size_limit() {
         ]
         .concat();
         docker.ok(&line);
-        wait(bench, "box");
+        wait_for_container_exit(bench, "box");
         let sizes = log_file_sizes(bench, "box");
         assert_eq!(sizes.len(), 3, "{sizes:?}");
         // A file is rotated after the record that exceeds its size limit.
         assert!(sizes.iter().all(|size| *size < 20_200), "{sizes:?}");
-        let kept = numbers(&docker.ok(&["logs", "box"]));
+        let kept = parse_number_lines(&docker.ok(&["logs", "box"]));
         assert!(kept.len() > 400 && kept.len() < 2000, "{}", kept.len());
         assert!(
             kept.windows(2).all(|pair| pair[1] == pair[0] + 1),
@@ -53,7 +53,7 @@ fn logs_rotate_at_the_size_limit() {
         );
         assert_eq!(kept.last(), Some(&2000));
         for tail in ["1", "500", "999999"] {
-            let shown = numbers(&docker.ok(&["logs", "--tail", tail, "box"]));
+            let shown = parse_number_lines(&docker.ok(&["logs", "--tail", tail, "box"]));
             let expected = kept.len().min(tail.parse().unwrap());
             assert_eq!(shown, kept[kept.len() - expected..], "--tail {tail}");
         }
@@ -64,7 +64,7 @@ fn logs_rotate_at_the_size_limit() {
             docker.ok(&["logs", "--since", time, "box"]).lines().last(),
             Some("2000")
         );
-        assert_eq!(numbers(&docker.ok(&["logs", "--until", time, "box"])), kept);
+        assert_eq!(parse_number_lines(&docker.ok(&["logs", "--until", time, "box"])), kept);
         let one = [
             "run",
             "--name",
@@ -77,11 +77,11 @@ fn logs_rotate_at_the_size_limit() {
             "100",
         ];
         assert_eq!(
-            numbers(&docker.ok(&one)).len(),
+            parse_number_lines(&docker.ok(&one)).len(),
             100,
             "an attached client sees all output"
         );
-        let left = numbers(&docker.ok(&["logs", "alone"]));
+        let left = parse_number_lines(&docker.ok(&["logs", "alone"]));
         assert!(left.len() < 30 && left.last() == Some(&100), "{left:?}");
         docker.ok(&["run", "--name", "local", "--log-driver", "local", "app", "echo", "kept"]);
         assert_eq!(docker.ok(&["logs", "local"]), "kept");
@@ -116,10 +116,10 @@ fn follow_continues_across_log_rotation() {
         .unwrap();
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
     let output = follower.wait_with_output().unwrap();
-    let received = numbers(&String::from_utf8(output.stdout).unwrap());
+    let received = parse_number_lines(&String::from_utf8(output.stdout).unwrap());
     if !bench
         .engine
-        .differs("dockerd 20.10 duplicates followed lines on rotation")
+        .skip_if_reference_differs("dockerd 20.10 duplicates followed lines on rotation")
     {
         assert_eq!(received, (1..=3000).collect::<Vec<u32>>());
     }
@@ -153,7 +153,7 @@ fn a_reader_that_pauses_gets_every_line() {
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
     until("a reader", TIMEOUT, || has_log_open(&bench).then_some(()));
     docker.ok(&["exec", "-d", "box", "touch", "/go"]);
-    wait(&bench, "box");
+    wait_for_container_exit(&bench, "box");
     let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     let received: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();
     let gap = received
@@ -162,7 +162,7 @@ fn a_reader_that_pauses_gets_every_line() {
         .find(|(received, expected)| *received != expected);
     if !bench
         .engine
-        .differs("dockerd 20.10 may drop followed lines on rotation")
+        .skip_if_reference_differs("dockerd 20.10 may drop followed lines on rotation")
     {
         assert_eq!((received.len(), gap), (LINES, None));
     }
@@ -215,7 +215,10 @@ fn log_drivers_and_options_are_validated() {
             &["--log-opt", "foo=1"],
             "unknown log opt 'foo' for json-file log driver",
         );
-        if !bench.engine.differs("dockerd has more log drivers, and compresses") {
+        if !bench
+            .engine
+            .skip_if_reference_differs("dockerd has more log drivers, and compresses")
+        {
             refused(&["--log-driver", "gelf"], "plugin \"gelf\" not found");
             // dockerd validates these options only when the container starts.
             refused(&["--log-opt", "max-size=x"], "max-size=x");

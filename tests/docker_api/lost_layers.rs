@@ -15,7 +15,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Asserts that every operation that needs the image's files fails and names the missing layer.
-fn missing_layer_failure(bench: &TestBench, layer: &str) {
+fn assert_missing_layer_errors(bench: &TestBench, layer: &str) {
     let out = bench.scratch.join("out");
     let out = out.to_string_lossy();
     for line in [
@@ -70,7 +70,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     let backup = bench.scratch.join("aside");
     copy(&layer, &backup);
     std::fs::remove_dir_all(&layer).unwrap();
-    missing_layer_failure(&bench, &digest);
+    assert_missing_layer_errors(&bench, &digest);
     docker.ok(&["rm", "unwanted"]);
     // Running containers have lost their files. These commands may fail, but the engine must keep managing
     // the containers.
@@ -80,7 +80,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     docker.ok(&["rm", "-f", "goes"]);
     bench.engine.kill();
     bench.engine.restart();
-    missing_layer_failure(&bench, &digest);
+    assert_missing_layer_errors(&bench, &digest);
     let state = || docker.ok(&["inspect", "--format", "{{.State.Status}} {{.State.ExitCode}}", "stays"]);
     assert_eq!(state(), "running 0");
     assert!(docker.ok(&["top", "stays"]).contains("sleep 1000"));

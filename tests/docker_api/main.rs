@@ -91,7 +91,7 @@ mod websocket;
 
 use std::path::Path;
 
-use berth_harness::{Berth, DockerCli, Scratch, clients, import_app, is_full_run, need_root};
+use berth_harness::{Berth, DockerCli, Scratch, clients, import_app_image, is_full_run, need_root};
 
 use reference::{Daemon, skip_on_reference};
 
@@ -119,7 +119,7 @@ impl TestBench {
     /// Like `start`, but for an engine that is already running.
     fn with_engine(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
         let docker = pick(clients(&engine.socket(), &scratch.join("docker-config")));
-        import_app(scratch.path(), &engine.socket());
+        import_app_image(scratch.path(), &engine.socket());
         Self {
             engine,
             docker,

@@ -7,7 +7,7 @@ use berth_harness::until;
 
 use crate::{TestBench, skip_on_reference, with_each_client};
 
-fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
+fn run_shell_script(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
@@ -24,8 +24,8 @@ fn assert_run_fails(bench: &TestBench, flags: &[&str], expected: &str) {
 }
 
 /// Returns the target of `/proc/self/ns/<kind>` in a new container.
-fn namespace(bench: &TestBench, flags: &[&str], kind: &str) -> String {
-    let line = sh(bench, flags, &format!("ls -l /proc/self/ns/{kind}"));
+fn container_namespace_id(bench: &TestBench, flags: &[&str], kind: &str) -> String {
+    let line = run_shell_script(bench, flags, &format!("ls -l /proc/self/ns/{kind}"));
     line.rsplit(' ').next().unwrap().to_owned()
 }
 
@@ -42,24 +42,40 @@ fn host_namespace(kind: &str) -> String {
 #[test]
 fn host_namespaces_can_be_shared() {
     let bench = TestBench::new();
-    assert_eq!(namespace(&bench, &["--pid", "host"], "pid"), host_namespace("pid"));
-    assert_eq!(namespace(&bench, &["--ipc", "host"], "ipc"), host_namespace("ipc"));
-    assert_eq!(namespace(&bench, &["--uts", "host"], "uts"), host_namespace("uts"));
-    assert_eq!(namespace(&bench, &["--userns", "host"], "user"), host_namespace("user"));
+    assert_eq!(
+        container_namespace_id(&bench, &["--pid", "host"], "pid"),
+        host_namespace("pid")
+    );
+    assert_eq!(
+        container_namespace_id(&bench, &["--ipc", "host"], "ipc"),
+        host_namespace("ipc")
+    );
+    assert_eq!(
+        container_namespace_id(&bench, &["--uts", "host"], "uts"),
+        host_namespace("uts")
+    );
+    assert_eq!(
+        container_namespace_id(&bench, &["--userns", "host"], "user"),
+        host_namespace("user")
+    );
     for (flags, kind) in [
         (["--pid", "host"], "ipc"),
         (["--ipc", "host"], "pid"),
         (["--uts", "host"], "pid"),
     ] {
-        assert_ne!(namespace(&bench, &flags, kind), host_namespace(kind), "{flags:?}");
+        assert_ne!(
+            container_namespace_id(&bench, &flags, kind),
+            host_namespace(kind),
+            "{flags:?}"
+        );
     }
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
-    assert_eq!(sh(&bench, &["--uts", "host"], "hostname"), name.trim());
+    assert_eq!(run_shell_script(&bench, &["--uts", "host"], "hostname"), name.trim());
     assert_eq!(fs::read_to_string("/proc/sys/kernel/hostname").unwrap(), name);
     // `--oom-score-adj` applies to the container's process, not to the host's PID 1.
     let before = fs::read_to_string("/proc/1/oom_score_adj").unwrap();
     assert_eq!(
-        sh(
+        run_shell_script(
             &bench,
             &["--pid", "host", "--oom-score-adj", "400"],
             "cat /proc/self/oom_score_adj"
@@ -69,8 +85,8 @@ fn host_namespaces_can_be_shared() {
     assert_eq!(fs::read_to_string("/proc/1/oom_score_adj").unwrap(), before);
     // All of a container's processes exit with it, even without a PID namespace to make the kernel kill them.
     let script = "sleep 4242 & exit 0";
-    sh(&bench, &["--pid", "host"], script);
-    let left = sh(&bench, &["--pid", "host"], "ps");
+    run_shell_script(&bench, &["--pid", "host"], script);
+    let left = run_shell_script(&bench, &["--pid", "host"], "ps");
     assert!(!left.contains("sleep 4242"), "{left}");
     bench.finish();
 }
@@ -97,17 +113,29 @@ fn another_containers_namespaces_can_be_joined() {
             let line = docker.ok(&["exec", "one", "ls", "-l", &format!("/proc/self/ns/{kind}")]);
             line.rsplit(' ').next().unwrap().to_owned()
         };
-        assert_eq!(namespace(bench, &["--network", "container:one"], "net"), inside("net"));
-        assert_eq!(namespace(bench, &["--pid", "container:one"], "pid"), inside("pid"));
-        assert_eq!(namespace(bench, &["--ipc", "container:one"], "ipc"), inside("ipc"));
-        assert!(sh(bench, &["--pid", "container:one"], "ps").contains("sleep 1234"));
+        assert_eq!(
+            container_namespace_id(bench, &["--network", "container:one"], "net"),
+            inside("net")
+        );
+        assert_eq!(
+            container_namespace_id(bench, &["--pid", "container:one"], "pid"),
+            inside("pid")
+        );
+        assert_eq!(
+            container_namespace_id(bench, &["--ipc", "container:one"], "ipc"),
+            inside("ipc")
+        );
+        assert!(run_shell_script(bench, &["--pid", "container:one"], "ps").contains("sleep 1234"));
         // `/proc` shows only the joined container's processes.
         assert_eq!(
-            sh(bench, &["--pid", "container:one"], "cat /proc/1/cmdline"),
+            run_shell_script(bench, &["--pid", "container:one"], "cat /proc/1/cmdline"),
             SLEEP_CMDLINE
         );
-        assert_eq!(sh(bench, &["--ipc", "container:one"], "cat /dev/shm/note"), "shared");
-        let network = sh(
+        assert_eq!(
+            run_shell_script(bench, &["--ipc", "container:one"], "cat /dev/shm/note"),
+            "shared"
+        );
+        let network = run_shell_script(
             bench,
             &["--network", "container:one"],
             "hostname; cat /etc/hostname; ip addr show eth0",
@@ -162,14 +190,29 @@ fn pid_namespace_can_be_joined_with_userns() {
         line.rsplit(' ').next().unwrap().to_owned()
     };
     for kind in ["user", "pid", "net"] {
-        assert_eq!(namespace(&bench, &JOIN_FLAGS, kind), inside(kind), "{kind}");
+        assert_eq!(
+            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            inside(kind),
+            "{kind}"
+        );
     }
     for kind in ["mnt", "uts", "ipc", "cgroup"] {
-        assert_ne!(namespace(&bench, &JOIN_FLAGS, kind), inside(kind), "{kind}");
-        assert_ne!(namespace(&bench, &JOIN_FLAGS, kind), host_namespace(kind), "{kind}");
+        assert_ne!(
+            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            inside(kind),
+            "{kind}"
+        );
+        assert_ne!(
+            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            host_namespace(kind),
+            "{kind}"
+        );
     }
-    assert_eq!(sh(&bench, &JOIN_FLAGS, "cat /proc/1/cmdline"), SLEEP_CMDLINE);
-    let shown = sh(
+    assert_eq!(
+        run_shell_script(&bench, &JOIN_FLAGS, "cat /proc/1/cmdline"),
+        SLEEP_CMDLINE
+    );
+    let shown = run_shell_script(
         &bench,
         &[&JOIN_FLAGS[..], &["-t", "-u", "app"]].concat(),
         "id -u; busybox tty; ls -ln /dev/pts/0 | busybox awk '{print $3}'; echo x > /dev/tty",
@@ -210,7 +253,7 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
     let command = "pwd; exec cat /proc/self/limits /proc/self/oom_score_adj /proc/sys/kernel/shmmax";
     // Even `nproc=1` must work, although entering the namespaces takes two processes.
     for join_flags in [&[][..], &JOIN_FLAGS] {
-        let output = sh(&bench, &[join_flags, &limits].concat(), command);
+        let output = run_shell_script(&bench, &[join_flags, &limits].concat(), command);
         assert!(
             output.starts_with("/made\n") && output.ends_with("\n321\n10000"),
             "{output}"
@@ -273,11 +316,11 @@ fn invalid_namespace_joins_are_reported() {
     assert_run_fails(&bench, &["--pid", "sideways"], "PID");
     // `--ipc none` has no `/dev/shm`; `--ipc private` has its own.
     assert_eq!(
-        sh(&bench, &["--ipc", "none"], "grep -c /dev/shm /proc/mounts; true"),
+        run_shell_script(&bench, &["--ipc", "none"], "grep -c /dev/shm /proc/mounts; true"),
         "0"
     );
     assert_eq!(
-        sh(&bench, &["--ipc", "private"], "grep -c /dev/shm /proc/mounts; true"),
+        run_shell_script(&bench, &["--ipc", "private"], "grep -c /dev/shm /proc/mounts; true"),
         "1"
     );
     docker.ok(&["rm", "-f", "still"]);

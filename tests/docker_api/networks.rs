@@ -12,7 +12,7 @@ use crate::{TestBench, with_each_client};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a /24 that is unique to this engine and distinct from its default subnet.
-pub(crate) fn subnet(bench: &TestBench, number: u8) -> String {
+pub(crate) fn unique_subnet(bench: &TestBench, number: u8) -> String {
     let own = bench.scratch.subnet();
     let parts: Vec<u8> = own.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     format!("10.{}.{}.0/24", parts[1] + 8 * number, parts[2])
@@ -24,7 +24,7 @@ pub(crate) fn subnet_address(subnet: &str, octet: u8) -> String {
 }
 
 pub(crate) fn create_network(bench: &TestBench, name: &str, number: u8, extra: &[&str]) -> String {
-    let subnet = subnet(bench, number);
+    let subnet = unique_subnet(bench, number);
     let args = [&["network", "create", "--subnet", &subnet], extra, &[name]].concat();
     bench.docker.ok(&args);
     subnet
@@ -63,7 +63,7 @@ pub(crate) fn wait_until_reachable(docker: &DockerCli, from: &str, host: &str) {
     });
 }
 
-pub(crate) fn lookup(docker: &DockerCli, from: &str, name: &str) -> String {
+pub(crate) fn nslookup_from_container(docker: &DockerCli, from: &str, name: &str) -> String {
     docker.run(&["exec", from, "busybox", "nslookup", name]).stdout
 }
 
@@ -111,7 +111,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
         wait_until_reachable(docker, "old", "web");
         docker.ok(&["network", "disconnect", "two", "web"]);
         until("the alias to stop resolving", TIMEOUT, || {
-            (!lookup(docker, "user", "shop").contains(&static_ip)).then_some(())
+            (!nslookup_from_container(docker, "user", "shop").contains(&static_ip)).then_some(())
         });
         assert_eq!(fetch(docker, "user", &static_ip), "");
         // After a disconnect, the default route moves to a remaining network.
@@ -243,7 +243,7 @@ fn invalid_connects_involving_builtin_networks_are_rejected() {
 #[test]
 fn ipam_options_and_static_addresses_are_honoured() {
     let bench = TestBench::new();
-    let subnet = subnet(&bench, 1);
+    let subnet = unique_subnet(&bench, 1);
     let docker = &bench.docker;
     docker.ok(&[
         "network",
@@ -306,7 +306,7 @@ fn unused_networks_are_pruned() {
     assert_eq!(listed("type=builtin"), "bridge\nhost\nnone");
     if !bench
         .engine
-        .differs("dockerd treats every user-defined network as dangling")
+        .skip_if_reference_differs("dockerd treats every user-defined network as dangling")
     {
         assert_eq!(listed("dangling=true"), "kept");
     }
@@ -338,7 +338,7 @@ fn automatically_allocated_subnets_are_distinct() {
 fn network_has_ipv6_only_when_enabled() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let subnet = subnet(&bench, 1);
+    let subnet = unique_subnet(&bench, 1);
     let parts: Vec<&str> = subnet.split('.').collect();
     let ipv6_subnet = format!("fd00:be:{}:{}::/64", parts[1], parts[2]);
     let created = docker.run(&[
@@ -370,7 +370,7 @@ fn network_has_ipv6_only_when_enabled() {
     ]);
     assert!(address.starts_with(ipv6_subnet.trim_end_matches("::/64")), "{address}");
     wait_until_reachable(docker, "user", &format!("[{address}]"));
-    assert!(lookup(docker, "user", "web").contains(&address));
+    assert!(nslookup_from_container(docker, "user", "web").contains(&address));
     // Containers on a network without `--ipv6` get no IPv6 address.
     docker.ok(&[
         "run",

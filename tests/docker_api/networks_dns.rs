@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use berth_harness::until;
 
 use crate::networks::{
-    assert_fails, create_network, fetch, inspect, lookup, run_idle, run_web_server, subnet_address,
+    assert_fails, create_network, fetch, inspect, nslookup_from_container, run_idle, run_web_server, subnet_address,
     wait_until_reachable,
 };
 use crate::{TestBench, skip_on_reference, with_each_client};
@@ -31,7 +31,7 @@ fn container_names_resolve_only_within_their_network() {
             address.starts_with(subnet_address(&front, 0).trim_end_matches('0')),
             "{address}"
         );
-        assert!(lookup(docker, "user", &address).contains("web.front"));
+        assert!(nslookup_from_container(docker, "user", &address).contains("web.front"));
         for name in ["db", "lone"] {
             assert_eq!(fetch(docker, "user", name), "", "{name} is in another network");
         }
@@ -57,14 +57,14 @@ fn container_names_resolve_only_within_their_network() {
         assert_eq!(network["Containers"].as_object().unwrap().len(), 2);
         if !bench
             .engine
-            .differs("dockerd reports a gateway only if one was configured")
+            .skip_if_reference_differs("dockerd reports a gateway only if one was configured")
         {
             let gateway = &network["IPAM"]["Config"][0]["Gateway"];
             assert_eq!(gateway.as_str().unwrap(), subnet_address(&front, 1));
         }
         assert_fails(docker, &["network", "rm", "front"], "has active endpoints");
         docker.ok(&["stop", "-t", "0", "web"]);
-        let found = lookup(docker, "user", "web");
+        let found = nslookup_from_container(docker, "user", "web");
         assert!(!found.contains(&address), "a stopped container has no name: {found}");
     });
 }
@@ -135,19 +135,19 @@ fn external_names_are_forwarded_to_container_dns_servers() {
     run_idle(docker, "user", &["--network", "front", "--dns", &server]);
     if !bench
         .engine
-        .differs("dockerd queries a server on loopback from within the container")
+        .skip_if_reference_differs("dockerd queries a server on loopback from within the container")
     {
-        assert!(lookup(docker, "user", "else.where").contains("203.0.113.9"));
+        assert!(nslookup_from_container(docker, "user", "else.where").contains("203.0.113.9"));
     }
     // An internal network forwards no DNS queries and has no route out.
     run_idle(docker, "closed", &["--network", "inner", "--dns", &server]);
-    assert!(!lookup(docker, "closed", "else.where").contains("203.0.113.9"));
+    assert!(!nslookup_from_container(docker, "closed", "else.where").contains("203.0.113.9"));
     run_web_server(docker, "web", &["--network", "inner"]);
     wait_until_reachable(docker, "closed", "web");
     let routes = docker.ok(&["exec", "closed", "ip", "route"]);
     if !bench
         .engine
-        .differs("dockerd 20.10 gives internal networks an unusable default route")
+        .skip_if_reference_differs("dockerd 20.10 gives internal networks an unusable default route")
     {
         assert!(!routes.contains("default"), "{routes}");
     }
@@ -169,7 +169,7 @@ fn shared_alias_resolves_round_robin() {
     let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
     until("each address to be listed first", Duration::from_secs(30), || {
         let firsts = [(); 4].map(|()| {
-            let found = lookup(docker, "user", "both");
+            let found = nslookup_from_container(docker, "user", "both");
             let position = |address: &String| found.find(&format!("{address}\n"));
             position(&addresses[0]) < position(&addresses[1])
         });
@@ -177,10 +177,10 @@ fn shared_alias_resolves_round_robin() {
     });
     if !bench
         .engine
-        .differs("dockerd forwards reverse lookups for its own subnets upstream")
+        .skip_if_reference_differs("dockerd forwards reverse lookups for its own subnets upstream")
     {
         let started = Instant::now();
-        let found = lookup(docker, "user", &subnet_address(&front, 99));
+        let found = nslookup_from_container(docker, "user", &subnet_address(&front, 99));
         assert!(found.contains("NXDOMAIN") || !found.contains("name ="), "{found}");
         assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
     }
@@ -192,7 +192,11 @@ fn shared_alias_resolves_round_robin() {
 #[test]
 fn host_and_dns_flags_appear_in_hosts_and_resolv_conf() {
     with_each_client(&[], |bench| {
-        if bench.docker.version.starts_with("28") && bench.engine.differs("the client asks for version 1.44") {
+        if bench.docker.version.starts_with("28")
+            && bench
+                .engine
+                .skip_if_reference_differs("the client asks for version 1.44")
+        {
             return;
         }
         let docker = &bench.docker;
@@ -248,7 +252,7 @@ fn link_can_be_declared_before_its_target_exists() {
         .run(&["exec", "user", "ping", "-c1", "base"])
         .assert_fails("bad address");
     run_idle(docker, "db", &["--network", "front"]);
-    assert!(lookup(docker, "user", "base").contains(&inspect_address(docker, "db")));
+    assert!(nslookup_from_container(docker, "user", "base").contains(&inspect_address(docker, "db")));
     create_network(&bench, "more", 2, &[]);
     docker.ok(&[
         "network",

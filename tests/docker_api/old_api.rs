@@ -26,13 +26,13 @@ fn curl(bench: &TestBench, method: &str, path: &str, body: Option<&str>) -> (u16
     (status.parse().unwrap(), text.to_owned())
 }
 
-fn json(text: &str) -> Value {
+fn parse_json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
 /// Returns the container names in a list response, newest first.
-fn names(text: &str) -> Vec<String> {
-    let rows = json(text);
+fn parse_container_names(text: &str) -> Vec<String> {
+    let rows = parse_json(text);
     let name = |row: &Value| row["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
     rows.as_array().unwrap().iter().map(name).collect()
 }
@@ -41,7 +41,7 @@ fn names(text: &str) -> Vec<String> {
 fn assert_limits_kept(bench: &TestBench, document: &serde_json::Value) {
     if !bench
         .engine
-        .differs("dockerd drops create-time limits when start has a body")
+        .skip_if_reference_differs("dockerd drops create-time limits when start has a body")
     {
         assert_eq!(document["HostConfig"]["Memory"], 67_108_864, "{document}");
         assert_eq!(document["HostConfig"]["CpuShares"], 512);
@@ -55,14 +55,14 @@ fn legacy_api_versions_support_container_lifecycle() {
         let call =
             |method: &str, path: &str, body: Option<&str>| curl(&bench, method, &format!("/v{version}{path}"), body);
         assert_eq!(call("GET", "/_ping", None), (200, "OK".to_owned()));
-        assert!(json(&call("GET", "/version", None).1)["ApiVersion"].is_string());
-        assert!(json(&call("GET", "/info", None).1)["Containers"].is_number());
+        assert!(parse_json(&call("GET", "/version", None).1)["ApiVersion"].is_string());
+        assert!(parse_json(&call("GET", "/info", None).1)["Containers"].is_number());
         // In these API versions, resource limits are top-level fields and there is no `HostConfig`.
         let config = r#"{"Image":"app","Cmd":["sh","-c","echo $A; cat /given/file; sleep 1000"],"Env":["A=1"],
             "Memory":67108864,"MemorySwap":-1,"CpuShares":512,"Tty":false,"Volumes":{"/anon":{}}}"#;
         let (status, created) = call("POST", "/containers/create?name=old", Some(config));
         assert_eq!(status, 201, "{created}");
-        let id = json(&created)["Id"].as_str().unwrap().to_owned();
+        let id = parse_json(&created)["Id"].as_str().unwrap().to_owned();
         let given = bench.scratch.join("given");
         std::fs::create_dir_all(&given).unwrap();
         std::fs::write(given.join("file"), "from the host\n").unwrap();
@@ -76,24 +76,30 @@ fn legacy_api_versions_support_container_lifecycle() {
             let logs = call("GET", "/containers/old/logs?stdout=1&tail=all", None).1;
             (logs.contains("1\n") && logs.contains("from the host")).then_some(())
         });
-        let document = json(&call("GET", "/containers/old/json", None).1);
+        let document = parse_json(&call("GET", "/containers/old/json", None).1);
         assert_limits_kept(&bench, &document);
         assert_eq!(document["Id"], id.as_str());
         assert_eq!(call("POST", "/containers/old/stop?t=0", None).0, 204);
-        assert_eq!(json(&call("POST", "/containers/old/wait", None).1)["StatusCode"], 137);
+        assert_eq!(
+            parse_json(&call("POST", "/containers/old/wait", None).1)["StatusCode"],
+            137
+        );
         let (status, committed) = call(
             "POST",
             "/commit?container=old&repo=kept&tag=1&m=remark&author=me",
             Some("{}"),
         );
         assert_eq!(status, 201, "{committed}");
-        let image = json(&call("GET", "/images/kept:1/json", None).1);
+        let image = parse_json(&call("GET", "/images/kept:1/json", None).1);
         assert_eq!(image["Author"], "me");
-        if !bench.engine.differs("dockerd reads only the newer comment parameter") {
+        if !bench
+            .engine
+            .skip_if_reference_differs("dockerd reads only the newer comment parameter")
+        {
             assert_eq!(image["Comment"], "remark");
         }
         let listed = call("GET", "/images/json?filter=kept", None).1;
-        assert_eq!(json(&listed).as_array().unwrap().len(), 1, "{listed}");
+        assert_eq!(parse_json(&listed).as_array().unwrap().len(), 1, "{listed}");
         assert_eq!(call("DELETE", "/images/kept:1", None).0, 200);
         assert_eq!(call("DELETE", "/containers/old?v=1&force=1", None).0, 204);
         assert_eq!(call("GET", "/containers/old/json", None).0, 404);
@@ -114,14 +120,15 @@ fn container_list_supports_limit_before_and_since() {
     for name in ["one", "two", "three"] {
         bench.docker.ok(&["create", "--name", name, "app", "true"]);
     }
-    let list = |query: &str| names(&curl(&bench, "GET", &format!("/v1.14/containers/json?{query}"), None).1);
+    let list =
+        |query: &str| parse_container_names(&curl(&bench, "GET", &format!("/v1.14/containers/json?{query}"), None).1);
     assert_eq!(list("all=1"), ["three", "two", "one"]);
     assert_eq!(list("all=1&limit=1"), ["three"]);
     assert_eq!(list("limit=2"), ["three", "two"]);
     assert_eq!(list("all=0"), [""; 0]);
     if bench
         .engine
-        .differs("dockerd 20.10 no longer supports since and before")
+        .skip_if_reference_differs("dockerd 20.10 no longer supports since and before")
     {
         return;
     }

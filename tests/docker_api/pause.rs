@@ -21,7 +21,7 @@ fn run_busy_container(bench: &TestBench, name: &str, flags: &[&str]) {
     wait_for_cpu_progress(bench, name);
 }
 
-fn state(bench: &TestBench, name: &str) -> String {
+fn container_state(bench: &TestBench, name: &str) -> String {
     let format = "{{.State.Status}} {{.State.Running}} {{.State.Paused}}";
     bench.docker.ok(&["inspect", "--format", format, name])
 }
@@ -47,7 +47,7 @@ fn pause_and_unpause() {
         let docker = &bench.docker;
         run_busy_container(bench, "box", &[]);
         assert_eq!(docker.ok(&["pause", "box"]), "box");
-        assert_eq!(state(bench, "box"), "paused true true");
+        assert_eq!(container_state(bench, "box"), "paused true true");
         let stopped = cpu_ticks(bench, "box");
         let row = docker.ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
         assert!(row.starts_with("box Up ") && row.ends_with(" (Paused)"), "{row}");
@@ -69,12 +69,12 @@ fn pause_and_unpause() {
         assert_fails(&["rm", "box"], "You cannot remove a paused container");
         assert_eq!(cpu_ticks(bench, "box"), stopped, "a paused container uses no CPU time");
         assert_eq!(docker.ok(&["unpause", "box"]), "box");
-        assert_eq!(state(bench, "box"), "running true false");
+        assert_eq!(container_state(bench, "box"), "running true false");
         wait_for_cpu_progress(bench, "box");
         assert_fails(&["unpause", "box"], "is not paused");
         docker.ok(&["kill", "box"]);
         until("the container to exit", TIMEOUT, || {
-            state(bench, "box").starts_with("exited").then_some(())
+            container_state(bench, "box").starts_with("exited").then_some(())
         });
         assert_fails(&["pause", "box"], "is not running");
         assert_fails(&["pause", "nobody"], "No such container: nobody");
@@ -83,7 +83,7 @@ fn pause_and_unpause() {
             let response = request_unix(&bench.engine.socket(), "POST", &target, &[], b"").unwrap();
             assert_eq!(response.status, status, "{target}: {}", response.text());
         }
-        let events = events(bench, "box");
+        let events = container_events(bench, "box");
         assert_eq!(
             events, "create start pause unpause kill die",
             "only lifecycle events are expected"
@@ -92,7 +92,7 @@ fn pause_and_unpause() {
     });
 }
 
-fn events(bench: &TestBench, name: &str) -> String {
+fn container_events(bench: &TestBench, name: &str) -> String {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap();
@@ -146,7 +146,7 @@ fn paused_containers_can_be_stopped_killed_and_removed() {
         run_busy_container(bench, "again", &[]);
         docker.ok(&["pause", "again"]);
         docker.ok(&["restart", "-t", "0", "again"]);
-        assert_eq!(state(bench, "again"), "running true false");
+        assert_eq!(container_state(bench, "again"), "running true false");
         docker.ok(&["pause", "again"]);
         docker.ok(&["rm", "-f", "again"]);
         run_busy_container(bench, "gone", &["--rm"]);
@@ -175,8 +175,8 @@ fn paused_state_survives_engine_restart() {
     bench.docker.ok(&["pause", "box"]);
     bench.engine.kill();
     bench.engine.restart();
-    assert_eq!(state(&bench, "box"), "paused true true");
-    assert_eq!(state(&bench, "free"), "running true false");
+    assert_eq!(container_state(&bench, "box"), "paused true true");
+    assert_eq!(container_state(&bench, "free"), "running true false");
     bench.docker.ok(&["unpause", "box"]);
     wait_for_cpu_progress(&bench, "box");
     bench.finish();

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-use berth_harness::{Berth, CommandOutput, Engine, Process, Scratch, need_root, rounds, run, until};
+use berth_harness::{Berth, CommandOutput, Engine, Process, Scratch, need_root, run, short_or_full, until};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -65,27 +65,27 @@ impl PidNamespace {
         Berth::new(path)
     }
 
-    fn bench(&self) -> TestBench {
+    fn start_test_bench(&self) -> TestBench {
         let scratch = Scratch::new();
         let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, &[]));
         TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
     /// Runs a shell script with this namespace's `/proc` mounted.
-    fn script(&self, text: &str) -> CommandOutput {
+    fn run_script(&self, text: &str) -> CommandOutput {
         let text = format!("mount -t proc proc /proc && {{ {text}; }}");
         run(Command::new("unshare").args(["-m", "sh", "-c", &text]), TIMEOUT)
     }
 
     /// Sends SIGKILL to a process and waits until its PID is free.
     fn kill(&self, pid: u32) {
-        self.script(&format!("kill -9 {pid}")).ok();
+        self.run_script(&format!("kill -9 {pid}")).ok();
         self.wait_for_exit(pid);
     }
 
     fn wait_for_exit(&self, pid: u32) {
         until("a process to exit", TIMEOUT, || {
-            (self.script(&format!("test -e /proc/{pid}")).code != 0).then_some(())
+            (self.run_script(&format!("test -e /proc/{pid}")).code != 0).then_some(())
         });
     }
 
@@ -101,7 +101,7 @@ impl PidNamespace {
              {command} > /dev/null 2>&1 & test $! = {pid} && exit 0; kill $!; wait $!; done; exit 1",
             pid - 1
         );
-        let spawned = self.script(&text);
+        let spawned = self.run_script(&text);
         assert_eq!(spawned.code, 0, "cannot reuse pid {pid}: {}", spawned.stderr);
         let mut bystander = Bystander {
             namespace: self,
@@ -117,8 +117,8 @@ impl PidNamespace {
     }
 
     /// The parent of a process.
-    fn parent(&self, pid: u32) -> u32 {
-        let parent = self.script(&format!("sed -n 's/^PPid:\\t//p' /proc/{pid}/status"));
+    fn parent_pid(&self, pid: u32) -> u32 {
+        let parent = self.run_script(&format!("sed -n 's/^PPid:\\t//p' /proc/{pid}/status"));
         parent.ok().parse().unwrap()
     }
 }
@@ -137,7 +137,7 @@ impl Bystander<'_> {
             "tr '\\0' ' ' < {proc}/cmdline; sed -n '/^State\\|^SigPnd\\|^ShdPnd/p' {proc}/status; \
              readlink {proc}/ns/*; cat {proc}/cgroup; readlink {proc}/root {proc}/cwd"
         );
-        self.namespace.script(&text).stdout
+        self.namespace.run_script(&text).stdout
     }
 
     fn assert_untouched(&self) {
@@ -220,7 +220,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         return;
     }
     with_pid_namespace(|namespace| {
-        let mut bench = namespace.bench();
+        let mut bench = namespace.start_test_bench();
         let docker = bench.docker.clone();
         let beside = start_container(&bench, "beside");
         // The container exits while the engine is running.
@@ -236,7 +236,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         docker.ok(&["exec", "-d", "beside", "sleep", "2000"]);
         let find = "grep -l 2000 /proc/[0-9]*/cmdline | grep -v /$$/ | cut -d/ -f3";
         let command = until("the command in the container", TIMEOUT, || {
-            namespace.script(find).stdout.lines().next()?.parse().ok()
+            namespace.run_script(find).stdout.lines().next()?.parse().ok()
         });
         bench.engine.kill();
         namespace.kill(second);
@@ -274,11 +274,11 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         return;
     }
     with_pid_namespace(|namespace| {
-        let mut bench = namespace.bench();
+        let mut bench = namespace.start_test_bench();
         let docker = bench.docker.clone();
         let first = start_container(&bench, "first");
         let second = start_container(&bench, "second");
-        let keeper = namespace.parent(first);
+        let keeper = namespace.parent_pid(first);
         bench.engine.kill();
         namespace.kill(keeper);
         // Without a keeper the exit status of `first` is lost. `second` runs until the next engine kills it.
@@ -291,7 +291,7 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         docker.ok(&["rm", "second"]);
         docker.ok(&["start", "first"]);
         let now = pid_of(&bench, "first");
-        assert!(now != first && namespace.parent(now) != keeper);
+        assert!(now != first && namespace.parent_pid(now) != keeper);
         assert_eq!(docker.ok(&["exec", "first", "cat", "/mark"]), "first");
         docker.ok(&["rm", "-f", "first"]);
         for bystander in bystanders {
@@ -310,12 +310,12 @@ fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
         return;
     }
     with_pid_namespace(|namespace| {
-        let bench = namespace.bench();
+        let bench = namespace.start_test_bench();
         let root = bystander_rootfs(&bench);
         let command = format!("unshare -m chroot {} sleep 4321", root.display());
         let engine = Pid::from_raw(bench.engine.id().cast_signed());
         start_container(&bench, "box");
-        for round in 0..rounds(ROUNDS, FULL_RUN_ROUNDS) {
+        for round in 0..short_or_full(ROUNDS, FULL_RUN_ROUNDS) {
             if round > 0 {
                 bench.docker.ok(&["start", "box"]);
             }

@@ -168,7 +168,7 @@ fn ports_survive_engine_restart_and_are_freed_on_removal() {
 fn ports_can_be_published_from_user_defined_network() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let subnet = crate::networks::subnet(&bench, 1);
+    let subnet = crate::networks::unique_subnet(&bench, 1);
     docker.ok(&["network", "create", "--subnet", &subnet, "net"]);
     docker.ok(&[
         &["run", "-d", "--name", "web", "--network", "net", "-p", "80"],

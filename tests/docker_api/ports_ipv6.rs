@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{free_port, request_unix, until};
 use serde_json::Value;
 
-use crate::networks::subnet;
+use crate::networks::unique_subnet;
 use crate::ports::{HTTP_SERVER_ARGS, TIMEOUT, bind_udp_in_container, wait_for_http};
 use crate::{TestBench, skip_on_reference, with_each_client};
 
@@ -18,13 +18,13 @@ fn skip_on_dockerd() -> bool {
     skip_on_reference("dual-stack ports as in dockerd 23.0 and later")
 }
 
-fn serve(bench: &TestBench, name: &str, args: &[&str]) {
+fn run_http_server(bench: &TestBench, name: &str, args: &[&str]) {
     let all = [&["run", "-d", "--name", name], args, &HTTP_SERVER_ARGS].concat();
     bench.docker.ok(&all);
 }
 
 /// Returns a port's bindings from `docker inspect`, each as `ADDRESS PORT`.
-fn bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
+fn port_bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
     let text = bench
         .docker
         .ok(&["inspect", "-f", "{{json .NetworkSettings.Ports}}", name]);
@@ -40,7 +40,7 @@ fn bindings(bench: &TestBench, name: &str, port: &str) -> Vec<String> {
 
 /// The host port of the first binding of `80/tcp`.
 fn host_port(bench: &TestBench, name: &str) -> u16 {
-    let first = &bindings(bench, name, "80/tcp")[0];
+    let first = &port_bindings(bench, name, "80/tcp")[0];
     first.rsplit_once(' ').unwrap().1.parse().unwrap()
 }
 
@@ -50,7 +50,7 @@ fn is_refused(address: &str) -> bool {
 
 /// Creates an IPv6-enabled network and returns its bridge's IPv6 address.
 fn create_ipv6_network(bench: &TestBench, name: &str, number: u8) -> String {
-    let ipv4_subnet = subnet(bench, number);
+    let ipv4_subnet = unique_subnet(bench, number);
     let parts: Vec<&str> = ipv4_subnet.split('.').collect();
     let ipv6_prefix = format!("fd00:bf:{}:{}", parts[1], parts[2]);
     let ipv6_subnet = format!("{ipv6_prefix}::/64");
@@ -74,11 +74,11 @@ fn each_publish_form_binds_only_its_address_families() {
         return;
     }
     with_each_client(&[], |bench| {
-        serve(bench, "random", &["-p", "80", "-p", "9000/udp"]);
+        run_http_server(bench, "random", &["-p", "80", "-p", "9000/udp"]);
         let port = host_port(bench, "random");
         let both = |port: u16| vec![format!("0.0.0.0 {port}"), format!(":: {port}")];
-        assert_eq!(bindings(bench, "random", "80/tcp"), both(port));
-        assert_eq!(bindings(bench, "random", "9000/udp").len(), 2);
+        assert_eq!(port_bindings(bench, "random", "80/tcp"), both(port));
+        assert_eq!(port_bindings(bench, "random", "9000/udp").len(), 2);
         for host in ["127.0.0.1", "[::1]"] {
             wait_for_http(&format!("{host}:{port}"));
         }
@@ -114,18 +114,18 @@ fn each_publish_form_binds_only_its_address_families() {
                 Some("[::1]"),
             ),
         ] {
-            serve(bench, name, &["-p", &publish]);
-            assert_eq!(bindings(bench, name, "80/tcp"), expected, "{publish}");
+            run_http_server(bench, name, &["-p", &publish]);
+            assert_eq!(port_bindings(bench, name, "80/tcp"), expected, "{publish}");
             wait_for_http(&format!("{reached}:{fixed}"));
             let refused = refused.map(|host| is_refused(&format!("{host}:{fixed}")));
             assert_ne!(refused, Some(false), "{publish} is reachable over both IPv4 and IPv6");
             // The next container reuses the port while this one's connections are still closing.
             bench.docker.ok(&["rm", "-f", name]);
         }
-        serve(bench, "exposed", &["-P", "--expose", "80"]);
+        run_http_server(bench, "exposed", &["-P", "--expose", "80"]);
         wait_for_http(&format!("[::1]:{}", host_port(bench, "exposed")));
         bench.docker.ok(&["stop", "-t", "0", "exposed"]);
-        assert_eq!(bindings(bench, "exposed", "80/tcp"), Vec::<String>::new());
+        assert_eq!(port_bindings(bench, "exposed", "80/tcp"), Vec::<String>::new());
     });
 }
 
@@ -141,8 +141,8 @@ fn ports_are_allocated_per_address_family() {
         format!("[::]:{port}:80"),
         format!("{port}:80"),
     );
-    serve(&bench, "four", &["-p", &four]);
-    serve(&bench, "six", &["-p", &six]);
+    run_http_server(&bench, "four", &["-p", &four]);
+    run_http_server(&bench, "six", &["-p", &six]);
     for (publish, address) in [
         (both.clone(), format!("0.0.0.0:{port}")),
         (format!("[::1]:{port}:80"), format!("[::1]:{port}")),
@@ -163,7 +163,7 @@ fn ports_are_allocated_per_address_family() {
     let refused = bench.docker.run(&["run", "--rm", "-p", &both, "app", "true"]);
     assert!(refused.stderr.contains("already"), "{}", refused.stderr);
     drop(listener);
-    serve(&bench, "last", &["-p", &both]);
+    run_http_server(&bench, "last", &["-p", &both]);
     wait_for_http(&format!("[::1]:{port}"));
     bench.finish();
 }
@@ -176,8 +176,8 @@ fn published_port_of_ipv6_container_is_reachable() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     let host = create_ipv6_network(&bench, "six", 1);
-    serve(&bench, "web", &["--network", "six", "-p", "80"]);
-    serve(&bench, "user", &["--network", "six"]);
+    run_http_server(&bench, "web", &["--network", "six", "-p", "80"]);
+    run_http_server(&bench, "user", &["--network", "six"]);
     let port = host_port(&bench, "web");
     for address in ["[::1]", "127.0.0.1", &format!("[{host}]")] {
         wait_for_http(&format!("{address}:{port}"));
@@ -226,7 +226,7 @@ fn published_udp_port_works_over_ipv6() {
         "1000",
     ];
     bench.docker.ok(&args);
-    let address = bindings(&bench, "sink", "7000/udp")[0].clone();
+    let address = port_bindings(&bench, "sink", "7000/udp")[0].clone();
     let port: u16 = address.strip_prefix("::1 ").unwrap().parse().unwrap();
     let inside = bind_udp_in_container(&bench, "sink", 7000);
     inside.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -265,8 +265,8 @@ fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
     let mut bench = TestBench::new();
     let docker = bench.docker.clone();
     let host = create_ipv6_network(&bench, "six", 2);
-    serve(&bench, "web", &["--network", "six", "-p", "80"]);
-    serve(&bench, "plain", &["-p", "80"]);
+    run_http_server(&bench, "web", &["--network", "six", "-p", "80"]);
+    run_http_server(&bench, "plain", &["-p", "80"]);
     let (web, plain) = (host_port(&bench, "web"), host_port(&bench, "plain"));
     let direct = format!("[{host}]:{web}");
     let relayed = [format!("[::1]:{web}"), format!("[::1]:{plain}")];

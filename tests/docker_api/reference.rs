@@ -10,13 +10,13 @@ use berth_harness::{Dockerd, Engine, Hosts, Scratch, skip};
 use crate::berth;
 
 /// The value of the `REFERENCE` environment variable, if set and not empty.
-fn reference() -> Option<String> {
+fn reference_from_env() -> Option<String> {
     std::env::var("REFERENCE").ok().filter(|value| !value.is_empty())
 }
 
 /// Returns true and records a skip if this run targets the reference daemon. Berth-only tests then return early.
 pub(crate) fn skip_on_reference(reason: &str) -> bool {
-    let is_reference = reference().is_some();
+    let is_reference = reference_from_env().is_some();
     if is_reference {
         skip(&format!("on the reference: {reason}"));
     }
@@ -47,7 +47,7 @@ fn start_two_host_cluster() -> Hosts {
 impl Daemon {
     /// Starts the daemon under test; `extra` holds Berth engine flags.
     pub(crate) fn start(scratch: &Scratch, extra: &[&str]) -> Self {
-        let Some(value) = reference() else {
+        let Some(value) = reference_from_env() else {
             // Setting `USERNS` runs all containers in user namespaces.
             let userns_flag = std::env::var_os("USERNS").map(|_| "--userns-range=1000000+65536");
             let userns_flag = userns_flag.filter(|_| !extra.contains(&"--userns-range"));
@@ -73,7 +73,7 @@ impl Daemon {
 
     /// Whether to skip part of a test because the reference daemon behaves differently. The reason is logged
     /// and counted.
-    pub(crate) fn differs(&self, reason: &str) -> bool {
+    pub(crate) fn skip_if_reference_differs(&self, reason: &str) -> bool {
         self.is_reference() && skip_on_reference(reason)
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
 }
 
 /// Returns the key, value and TTL of a service's only registration.
-fn only_key(store: &Store, name: &str) -> Option<(String, String, i64)> {
+fn single_registration(store: &Store, name: &str) -> Option<(String, String, i64)> {
     let found = lookup(store, &format!("/services/{name}"))?;
     let nodes = found["node"]["nodes"].as_array()?.clone();
     let [node] = nodes.as_slice() else {
@@ -40,7 +40,7 @@ fn only_key(store: &Store, name: &str) -> Option<(String, String, i64)> {
 
 fn wait_for_value(store: &Store, value: &str) {
     until(&format!("the key with {value}"), Duration::from_secs(5), || {
-        only_key(store, "web")
+        single_registration(store, "web")
             .filter(|(_, actual, _)| actual == value)
             .map(|_| ())
     });
@@ -60,7 +60,7 @@ fn web_registration(store: &Store) -> Option<Value> {
         .map(|_| found.clone())
 }
 
-pub(crate) fn start(scratch: &Scratch) -> (Store, TestBench) {
+pub(crate) fn start_store_and_engine(scratch: &Scratch) -> (Store, TestBench) {
     let store = Store::start(&berth(), scratch);
     let bench = start_registering_engine(&store, &[]);
     (store, bench)
@@ -74,7 +74,7 @@ pub(crate) fn start_registering_engine(store: &Store, extra: &[&str]) -> TestBen
 }
 
 /// Returns all keys under `/services/web/`, without that prefix, and their values.
-fn instances(store: &Store) -> Vec<(String, String)> {
+fn registered_web_instances(store: &Store) -> Vec<(String, String)> {
     let found = lookup(store, "/services/web").unwrap_or_default();
     let nodes = found["node"]["nodes"].as_array().cloned().unwrap_or_default();
     let text = |node: &Value, name: &str| node[name].as_str().unwrap_or_default().to_owned();
@@ -87,7 +87,7 @@ fn instances(store: &Store) -> Vec<(String, String)> {
 fn wait_instances(store: &Store, expected: &[(&str, &str)]) {
     let mut actual = Vec::new();
     until(&format!("{expected:?}"), Duration::from_secs(20), || {
-        actual = instances(store);
+        actual = registered_web_instances(store);
         let actual = actual.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         actual.eq(expected.iter().copied()).then_some(())
     });
@@ -117,14 +117,14 @@ fn registration_follows_container_lifecycle() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     docker.ok(&[
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
     let first = format!("{}:80", bench.address("web"));
     wait_for_value(&store, &first);
-    let (key, _, ttl) = only_key(&store, "web").unwrap();
+    let (key, _, ttl) = single_registration(&store, "web").unwrap();
     assert_eq!(key, "/services/web/80-tcp");
     assert!((1..=3).contains(&ttl), "ttl {ttl}");
     docker.ok(&["restart", "-t", "1", "web"]);
@@ -142,7 +142,7 @@ fn running_engine_refreshes_registration_ttl() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
@@ -154,7 +154,7 @@ fn running_engine_refreshes_registration_ttl() {
     until("the timer key to expire", Duration::from_secs(12), || {
         lookup(&store, "/clock").is_none().then_some(())
     });
-    assert_eq!(only_key(&store, "web").unwrap().1, value);
+    assert_eq!(single_registration(&store, "web").unwrap().1, value);
     bench.finish();
 }
 
@@ -164,7 +164,7 @@ fn registrations_expire_after_engine_kill_and_return_on_restart() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, mut bench) = start(&scratch);
+    let (store, mut bench) = start_store_and_engine(&scratch);
     bench.docker.ok(&[
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
@@ -184,7 +184,7 @@ fn registration_is_retried_until_store_is_available() {
         return;
     }
     let scratch = Scratch::new();
-    let (mut store, bench) = start(&scratch);
+    let (mut store, bench) = start_store_and_engine(&scratch);
     store.kill();
     bench
         .docker
@@ -205,7 +205,7 @@ fn engine_removes_only_its_own_stale_keys() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, mut bench) = start(&scratch);
+    let (store, mut bench) = start_store_and_engine(&scratch);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(
         store.address(),
@@ -248,7 +248,7 @@ fn graceful_engine_restart_keeps_container_and_reregisters_it() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, mut bench) = start(&scratch);
+    let (store, mut bench) = start_store_and_engine(&scratch);
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
@@ -267,7 +267,7 @@ fn container_restart_updates_key_without_deleting_it() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     docker.ok(&[
         "run",
@@ -310,7 +310,7 @@ fn instances_on_two_hosts_share_a_name() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, one) = start(&scratch);
+    let (store, one) = start_store_and_engine(&scratch);
     let mut two = start_registering_engine(&store, &[]);
     let run = |bench: &TestBench| {
         let id = bench
@@ -344,7 +344,7 @@ fn unhealthy_or_paused_container_is_deregistered() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     docker.ok(&[
         "run",

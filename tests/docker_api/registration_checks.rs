@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Scratch, Store, until};
 
-use crate::registration::{lookup, start};
+use crate::registration::{lookup, start_store_and_engine};
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ fn only_healthy_containers_are_registered() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     let fast_check_flags = ["-l", "berth.check.interval=200ms", "-l", "berth.check.retries=1"];
     for case in &CASES {

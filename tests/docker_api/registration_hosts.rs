@@ -18,7 +18,7 @@ fn fetch(bench: &TestBench, flags: &[&str], name: &str) -> CommandOutput {
     bench.docker.run(&args.concat())
 }
 
-fn serve(bench: &TestBench, name: &str, flags: &[&str], reply: &str) {
+fn run_http_server(bench: &TestBench, name: &str, flags: &[&str], reply: &str) {
     let script = format!("echo {reply} >/www/who; exec httpd -f -p 80 -h /www");
     let args = [&["run", "-d", "--name", name], flags, &["app", "sh", "-c", &script]];
     bench.docker.ok(&args.concat());
@@ -90,8 +90,8 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     let [local, remote] = fixture.engines.as_slice() else {
         panic!("two hosts")
     };
-    serve(local, "other", &[], "stranger");
-    serve(remote, "db", &["--expose", "80"], "there");
+    run_http_server(local, "other", &[], "stranger");
+    run_http_server(remote, "db", &["--expose", "80"], "there");
     let address = local.address("other");
     assert_eq!(address, remote.address("db"));
     let output = until("berth why to explain the service", TIMEOUT, || {
@@ -111,7 +111,7 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     assert_eq!(fetch(local, &["--link", "db:db"], "db").stdout, "");
     assert_eq!(fetch(remote, &[], "db.berth").ok(), "there");
     // A local instance is resolved even when other hosts have unreachable ones.
-    serve(local, "db", &["--expose", "80"], "here");
+    run_http_server(local, "db", &["--expose", "80"], "here");
     assert_eq!(fetch(local, &[], "db.berth").ok(), "here");
     assert_eq!(
         fixture.query_service(0, "lookup").ok(),

@@ -6,22 +6,22 @@ use berth_harness::{Scratch, Store, until};
 use serde_json::{Value, json};
 
 use crate::registration::{lookup, start_registering_engine};
-use crate::registration_services::keys;
+use crate::registration_services::collect_key_values;
 use crate::{berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the keys under a directory. In some layouts the values are JSON.
-fn entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
+fn read_directory_entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
     let found = lookup(store, directory).unwrap_or_default();
     let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
-    let keys = keys(&found["node"]).into_iter();
+    let keys = collect_key_values(&found["node"]).into_iter();
     keys.map(|(key, text)| (key, value(text))).collect()
 }
 
 fn wait_for_entries(store: &Store, directory: &str, expected: &[(String, Value)]) {
     until(&format!("{expected:?}"), TIMEOUT, || {
-        (entries(store, directory) == expected).then_some(())
+        (read_directory_entries(store, directory) == expected).then_some(())
     });
 }
 

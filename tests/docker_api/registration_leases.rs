@@ -7,13 +7,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::registration::{lookup, start, start_registering_engine};
-use crate::registration_services::keys;
+use crate::registration::{lookup, start_registering_engine, start_store_and_engine};
+use crate::registration_services::collect_key_values;
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn run(bench: &TestBench, name: &str) -> (String, String) {
+fn run_service_container(bench: &TestBench, name: &str) -> (String, String) {
     let id = bench
         .docker
         .ok(&["run", "-d", "--name", name, "--expose", "80", "app", "sleep", "1000"]);
@@ -28,7 +28,7 @@ fn wait_for_web_keys(store: &Store, expected: &[(String, &str)]) {
         .collect();
     until(&format!("{expected:?}"), TIMEOUT, || {
         let found = lookup(store, "/services/web").unwrap_or_default();
-        (keys(&found["node"]) == expected).then_some(())
+        (collect_key_values(&found["node"]) == expected).then_some(())
     });
 }
 
@@ -38,15 +38,15 @@ fn host_returning_after_lease_expiry_registers_alongside_its_replacement() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, late) = start(&scratch);
-    let (id, first) = run(&late, "web");
+    let (store, late) = start_store_and_engine(&scratch);
+    let (id, first) = run_service_container(&late, "web");
     wait_for_web_keys(&store, &[("80-tcp".to_owned(), &first)]);
     let engine = Pid::from_raw(i32::try_from(late.engine.id()).unwrap());
     // Simulate a host that stalls for longer than the TTL.
     kill(engine, Signal::SIGSTOP).unwrap();
     wait_for_web_keys(&store, &[]);
     let replacement = start_registering_engine(&store, &[]);
-    let (_, second) = run(&replacement, "web");
+    let (_, second) = run_service_container(&replacement, "web");
     wait_for_web_keys(&store, &[("80-tcp".to_owned(), &second)]);
     kill(engine, Signal::SIGCONT).unwrap();
     wait_for_web_keys(
@@ -80,7 +80,7 @@ fn registration_in_etcd_uses_per_key_ttls() {
             (found.as_ref().and_then(Value::as_str) == value).then_some(())
         });
     };
-    let (_, address) = run(&bench, "web");
+    let (_, address) = run_service_container(&bench, "web");
     wait(Some(&address));
     let ttl = get("/services/web/80-tcp").unwrap()["ttl"].as_i64().unwrap();
     assert!((1..=3).contains(&ttl), "{ttl}");

@@ -5,16 +5,20 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 use serde_json::Value;
 
-use crate::registration::{lookup, start};
+use crate::registration::{lookup, start_store_and_engine};
 use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns all keys under a v2 node with their values, sorted.
-pub(crate) fn keys(node: &Value) -> Vec<(String, String)> {
+pub(crate) fn collect_key_values(node: &Value) -> Vec<(String, String)> {
     let text = |name: &str| Some(node[name].as_str()?.to_owned());
     let own = text("key").zip(text("value"));
-    let descendants = node["nodes"].as_array().into_iter().flatten().flat_map(keys);
+    let descendants = node["nodes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(collect_key_values);
     own.into_iter().chain(descendants).collect()
 }
 
@@ -24,12 +28,12 @@ fn wait_keys(store: &Store, expected: &[(String, String)]) {
     expected.sort();
     until(&format!("{expected:?}"), TIMEOUT, || {
         let found = lookup(store, "/services").unwrap_or_default();
-        (keys(&found["node"]) == expected).then_some(())
+        (collect_key_values(&found["node"]) == expected).then_some(())
     });
 }
 
 /// Runs a container that exposes port 80 and returns its short ID and address.
-fn run(bench: &TestBench, name: &str, flags: &[&str]) -> (String, String) {
+fn run_service_container(bench: &TestBench, name: &str, flags: &[&str]) -> (String, String) {
     let args = [
         &["run", "-d", "--name", name, "--expose", "80"],
         flags,
@@ -48,7 +52,7 @@ fn wait_lookup(store: &Store, name: &str, addresses: &[&str]) {
     });
 }
 
-fn key(path: &str, value: &str) -> (String, String) {
+fn service_entry(path: &str, value: &str) -> (String, String) {
     (format!("/services/{path}"), value.to_owned())
 }
 
@@ -58,26 +62,32 @@ fn containers_are_registered_under_their_service_name() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
-    let (_, one) = run(&bench, "one", &["-e", "SERVICE_NAME=api"]);
-    wait_keys(&store, &[key("api/80-tcp", &one), key("one/80-tcp", &one)]);
-    let (id, two) = run(&bench, "two", &["-l", "com.docker.compose.service=api"]);
+    let (store, bench) = start_store_and_engine(&scratch);
+    let (_, one) = run_service_container(&bench, "one", &["-e", "SERVICE_NAME=api"]);
+    wait_keys(
+        &store,
+        &[service_entry("api/80-tcp", &one), service_entry("one/80-tcp", &one)],
+    );
+    let (id, two) = run_service_container(&bench, "two", &["-l", "com.docker.compose.service=api"]);
     wait_keys(
         &store,
         &[
-            key("api/80-tcp", &one),
-            key(&format!("api/80-tcp.{id}"), &two),
-            key("one/80-tcp", &one),
-            key("two/80-tcp", &two),
+            service_entry("api/80-tcp", &one),
+            service_entry(&format!("api/80-tcp.{id}"), &two),
+            service_entry("one/80-tcp", &one),
+            service_entry("two/80-tcp", &two),
         ],
     );
     wait_lookup(&store, "api", &[&one, &two]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);
-    wait_keys(&store, &[key("api/80-tcp", &two), key("two/80-tcp", &two)]);
+    wait_keys(
+        &store,
+        &[service_entry("api/80-tcp", &two), service_entry("two/80-tcp", &two)],
+    );
     // A service name equal to the container name yields a single key.
     bench.docker.ok(&["rm", "-f", "two"]);
-    let (_, same) = run(&bench, "api", &["-l", "berth.service=api"]);
-    wait_keys(&store, &[key("api/80-tcp", &same)]);
+    let (_, same) = run_service_container(&bench, "api", &["-l", "berth.service=api"]);
+    wait_keys(&store, &[service_entry("api/80-tcp", &same)]);
     bench.docker.ok(&["rm", "-f", "api"]);
     wait_keys(&store, &[]);
     bench.finish();
@@ -89,11 +99,11 @@ fn compose_project_tag_distinguishes_same_named_services() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let run_in_project = |project: &str| {
         let labels = format!("com.docker.compose.project={project}");
         let flags = ["-l", "com.docker.compose.service=db", "-l", &labels];
-        run(&bench, &format!("{project}-db-1"), &flags).1
+        run_service_container(&bench, &format!("{project}-db-1"), &flags).1
     };
     let (shop, blog) = (run_in_project("shop"), run_in_project("blog"));
     wait_lookup(&store, "db", &[&shop, &blog]);
@@ -118,21 +128,21 @@ fn service_names_cannot_escape_their_key_prefix() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let ignored = ["-e", "SERVICE_81_IGNORE=yes", "--expose", "81"];
-    let (_, one) = run(
+    let (_, one) = run_service_container(
         &bench,
         "one",
         &[&["-e", "SERVICE_NAME=../config"][..], &ignored].concat(),
     );
-    let (_, two) = run(&bench, "two", &["-l", "berth.service=a?dir=true&b#%2F "]);
-    run(&bench, "three", &["-e", "SERVICE_IGNORE=1"]);
+    let (_, two) = run_service_container(&bench, "two", &["-l", "berth.service=a?dir=true&b#%2F "]);
+    run_service_container(&bench, "three", &["-e", "SERVICE_IGNORE=1"]);
     wait_keys(
         &store,
         &[
-            key("a?dir=true&b#%2F /80-tcp", &two),
-            key("one/80-tcp", &one),
-            key("two/80-tcp", &two),
+            service_entry("a?dir=true&b#%2F /80-tcp", &two),
+            service_entry("one/80-tcp", &one),
+            service_entry("two/80-tcp", &two),
         ],
     );
     let warning_count = || bench.engine.log().matches("../config").count();
@@ -144,9 +154,9 @@ fn service_names_cannot_escape_their_key_prefix() {
     wait_keys(
         &store,
         &[
-            key("a?dir=true&b#%2F /80-tcp", &two),
-            key("one/80-tcp", &one),
-            key("two/80-tcp", &two),
+            service_entry("a?dir=true&b#%2F /80-tcp", &two),
+            service_entry("one/80-tcp", &one),
+            service_entry("two/80-tcp", &two),
         ],
     );
     wait_lookup(&store, "a?dir=true&b#%2F ", &[&two]);

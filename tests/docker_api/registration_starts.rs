@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Scratch, busybox_rootfs, until};
 
-use crate::registration::{lookup, start};
+use crate::registration::{lookup, start_store_and_engine};
 use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time a start waits for the registration. On a very busy machine it may time out.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-fn run(bench: &TestBench, name: &str, args: &[&str]) {
+fn run_service_container(bench: &TestBench, name: &str, args: &[&str]) {
     bench
         .docker
         .ok(&[&["run", "-d", "--name", name, "--expose", "80"], args].concat());
@@ -24,7 +24,7 @@ fn container_is_registered_when_start_returns() {
         return;
     }
     let scratch = Scratch::new();
-    let (mut store, bench) = start(&scratch);
+    let (mut store, bench) = start_store_and_engine(&scratch);
     let assert_registered_after = |name: &str, request: &dyn Fn()| {
         let started = Instant::now();
         request();
@@ -36,18 +36,18 @@ fn container_is_registered_when_start_returns() {
         assert!(is_registered || time >= REGISTRATION_TIMEOUT, "{name} after {time:?}");
     };
     for name in ["one", "two", "three"] {
-        assert_registered_after(name, &|| run(&bench, name, &["app", "sleep", "1000"]));
+        assert_registered_after(name, &|| run_service_container(&bench, name, &["app", "sleep", "1000"]));
     }
     assert_registered_after("one", &|| drop(bench.docker.ok(&["restart", "-t", "0", "one"])));
     bench.docker.ok(&["pause", "two"]);
     assert_registered_after("two", &|| drop(bench.docker.ok(&["unpause", "two"])));
     // A start does not wait if the container exits immediately or the store is known to be unavailable.
-    run(&bench, "short", &["app", "true"]);
+    run_service_container(&bench, "short", &["app", "true"]);
     store.kill();
     until("the store outage to be logged", TIMEOUT, || {
         bench.engine.log().contains("the store is unreachable").then_some(())
     });
-    run(&bench, "four", &["app", "sleep", "1000"]);
+    run_service_container(&bench, "four", &["app", "sleep", "1000"]);
     bench.remove_all_containers();
     bench.finish();
 }
@@ -58,8 +58,8 @@ fn crash_looping_container_is_not_registered() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
-    run(&bench, "web", &["--restart", "always", "app", "sleep", "0.1"]);
+    let (store, bench) = start_store_and_engine(&scratch);
+    run_service_container(&bench, "web", &["--restart", "always", "app", "sleep", "0.1"]);
     let why = || {
         let host = bench.engine.host();
         let args = ["--endpoints", &store.url(), "--host", &host, "why", "web"];
@@ -92,11 +92,11 @@ fn container_sharing_a_network_namespace_is_registered() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     let rootfs = busybox_rootfs(scratch.path());
     docker.ok(&["import", "-c", "EXPOSE 9100", &rootfs.to_string_lossy(), "exporter"]);
-    run(&bench, "web", &["app", "sleep", "1000"]);
+    run_service_container(&bench, "web", &["app", "sleep", "1000"]);
     let joined = [
         "run",
         "-d",

@@ -9,7 +9,7 @@ use berth_harness::{Scratch, Store, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::registration::{lookup, start};
+use crate::registration::{lookup, start_store_and_engine};
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ const DEREGISTRATION_TIMEOUT_LOG: &str = "stopping before deregistration is conf
 /// An HTTP server that exits with code 7 on SIGTERM.
 const SERVER_SCRIPT: &str = "trap 'exit 7' TERM; httpd -p 80 -h /www; while :; do sleep 0.1; done";
 
-fn serve(bench: &TestBench, store: &Store, flags: &[&str]) {
+fn run_http_server(bench: &TestBench, store: &Store, flags: &[&str]) {
     let line = ["run", "-d", "--name", "web", "--expose", "80"];
     bench
         .docker
@@ -37,7 +37,7 @@ fn spawn_docker(bench: &TestBench, args: &[&str]) -> Child {
     command.stdout(Stdio::null()).spawn().unwrap()
 }
 
-fn state(bench: &TestBench) -> String {
+fn running_flag_and_exit_code(bench: &TestBench) -> String {
     let format = "{{.State.Running}} {{.State.ExitCode}}";
     bench.docker.ok(&["inspect", "-f", format, "web"])
 }
@@ -48,8 +48,8 @@ fn open_connections_drain_before_the_stop_signal() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
-    serve(&bench, &store, &["-l", "berth.drain=10m"]);
+    let (store, bench) = start_store_and_engine(&scratch);
+    run_http_server(&bench, &store, &["-l", "berth.drain=10m"]);
     let address = format!("{}:80", bench.address("web"));
     let mut connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -59,7 +59,7 @@ fn open_connections_drain_before_the_stop_signal() {
             (!is_registered(&store)).then_some(())
         });
         assert_eq!(
-            state(&bench),
+            running_flag_and_exit_code(&bench),
             "true 0",
             "the container keeps running while a client is connected"
         );
@@ -73,7 +73,7 @@ fn open_connections_drain_before_the_stop_signal() {
             "the stop returns well before the drain timeout"
         );
         if stop == "stop" {
-            assert_eq!(state(&bench), "false 7");
+            assert_eq!(running_flag_and_exit_code(&bench), "false 7");
             bench.docker.ok(&["start", "web"]);
         }
         until("the key again", TIMEOUT, || is_registered(&store).then_some(()));
@@ -88,7 +88,7 @@ fn open_connections_drain_before_the_stop_signal() {
     });
     bench.docker.ok(&["kill", "web"]);
     assert!(stopped.wait().unwrap().success());
-    assert_eq!(state(&bench), "false 137");
+    assert_eq!(running_flag_and_exit_code(&bench), "false 137");
     drop(connection);
     bench.finish();
 }
@@ -99,7 +99,7 @@ fn container_is_deregistered_before_the_stop_signal() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     // The container survives SIGTERM, so the test can check the store as it was when the signal arrived.
     let script = "trap 'touch /asked' TERM; while :; do sleep 0.1; done";
     let line = [
@@ -125,15 +125,15 @@ fn hung_store_does_not_block_stop() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
-    serve(&bench, &store, &[]);
+    let (store, bench) = start_store_and_engine(&scratch);
+    run_http_server(&bench, &store, &[]);
     let store_process = Pid::from_raw(i32::try_from(store.id()).unwrap());
     kill(store_process, Signal::SIGSTOP).unwrap();
     let stopped = bench.docker.run(&["stop", "-t", "600", "web"]);
     kill(store_process, Signal::SIGCONT).unwrap();
     assert_eq!(stopped.code, 0, "{}", stopped.stderr);
     assert!(bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
-    assert_eq!(state(&bench), "false 7");
+    assert_eq!(running_flag_and_exit_code(&bench), "false 7");
     until("the key to be removed", TIMEOUT, || {
         (!is_registered(&store)).then_some(())
     });

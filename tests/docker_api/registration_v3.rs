@@ -50,7 +50,7 @@ fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
 }
 
 /// Starts a container of the service `web` that responds with its own name, and returns its short ID.
-fn serve(bench: &TestBench, name: &str) -> String {
+fn run_web_instance(bench: &TestBench, name: &str) -> String {
     let script = format!("mkdir -p /pages; echo {name} > /pages/index.html; exec httpd -f -p 80 -h /pages");
     let rule = format!("SERVICE_TRAEFIK_RULE={TRAEFIK_RULE}");
     let flags = ["--name", name, "--expose", "80", "-e", "SERVICE_NAME=web", "-e", &rule];
@@ -165,7 +165,7 @@ fn coredns_and_traefik_discover_containers_while_engine_runs() {
         real.wait_for_records("web.skydns.local", &found);
         found
     };
-    let id = serve(&bench, "one");
+    let id = run_web_instance(&bench, "one");
     let address = bench.address("one");
     assert_eq!(records(1), [json!({"host": address, "port": 80})]);
     let keys = until("the keys for traefik", TIMEOUT, || {
@@ -181,7 +181,7 @@ fn coredns_and_traefik_discover_containers_while_engine_runs() {
     let traefik = Traefik::start(&store, &scratch);
     traefik.expect_responses(&["one"]);
 
-    serve(&bench, "two");
+    run_web_instance(&bench, "two");
     records(2);
     traefik.expect_responses(&["one", "two"]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use berth_harness::{Scratch, Store, until};
 
-use crate::registration::start;
+use crate::registration::start_store_and_engine;
 use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until the output of `berth why NAME` contains the expected text.
-fn wait_why(store: &Store, bench: &TestBench, name: &str, expected: &str) {
+fn wait_for_why_output(store: &Store, bench: &TestBench, name: &str, expected: &str) {
     let mut output = String::new();
     until(&format!("{expected:?} about {name}"), TIMEOUT, || {
         let host = bench.engine.host();
@@ -27,7 +27,7 @@ fn why_explains_each_registration_state() {
         return;
     }
     let scratch = Scratch::new();
-    let (store, bench) = start(&scratch);
+    let (store, bench) = start_store_and_engine(&scratch);
     let run = |name: &str, flags: &[&str]| {
         let text = [&["run", "-d", "--name", name], flags, &["app", "sleep", "1000"]];
         bench.docker.ok(&text.concat());
@@ -51,14 +51,14 @@ fn why_explains_each_registration_state() {
         ("ill", "refused"),
         ("nobody", "no service and no container with a port has this name"),
     ] {
-        wait_why(&store, &bench, name, text);
+        wait_for_why_output(&store, &bench, name, text);
     }
     bench.docker.ok(&["pause", "web"]);
-    wait_why(&store, &bench, "web", "not found: paused since");
+    wait_for_why_output(&store, &bench, "web", "not found: paused since");
     bench.docker.ok(&["unpause", "web"]);
-    wait_why(&store, &bench, "web", &found);
+    wait_for_why_output(&store, &bench, "web", &found);
     bench.docker.ok(&["stop", "-t", "0", "web"]);
-    wait_why(&store, &bench, "web", "it is exited, with exit code");
-    wait_why(&store, &bench, "web", ": stopped");
+    wait_for_why_output(&store, &bench, "web", "it is exited, with exit code");
+    wait_for_why_output(&store, &bench, "web", ": stopped");
     bench.finish();
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, CommandOutput, DockerCli, Process, ProxyRules, Registry, RegistryProxy, Scratch, rounds, run, until,
+    Berth, CommandOutput, DockerCli, Process, ProxyRules, Registry, RegistryProxy, Scratch, run, short_or_full, until,
 };
 
 use crate::{TestBench, berth, skip_on_reference, with_each_client};
@@ -427,7 +427,7 @@ fn killed_pull_leaves_no_partial_image_and_next_pull_resumes() {
     let mut bench = TestBench::new();
     let mut image = LargeImage::new(&bench);
     let partial = bench.data_dir().join("images/partial");
-    for round in 1..=rounds(2, 100) {
+    for round in 1..=short_or_full(2, 100) {
         let bytes = (round * 7 % 20 + 2) << 20;
         image.drop_connections_after(bytes, usize::MAX);
         let mut pulling = bench.docker.command(&["pull", &image.name]);

@@ -6,7 +6,7 @@ use std::io::{BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use berth_harness::{Registry, rounds, run};
+use berth_harness::{Registry, run, short_or_full};
 
 use crate::registry_formats::OciLayout;
 use crate::{TestBench, skip_on_reference};
@@ -71,7 +71,7 @@ fn memory_kib(bench: &TestBench, field: &str) -> u64 {
 }
 
 /// Pulls an image and returns how far the engine's peak RSS rose, in KiB.
-fn pull(bench: &TestBench, name: &str) -> u64 {
+fn pull_and_measure_memory(bench: &TestBench, name: &str) -> u64 {
     // Reset the peak RSS (`VmHWM`).
     std::fs::write(format!("/proc/{}/clear_refs", bench.engine.id()), "5").unwrap();
     let (before, started) = (memory_kib(bench, "VmRSS"), Instant::now());
@@ -95,7 +95,7 @@ fn push_pull_and_run(
     std::fs::remove_file(archive).unwrap();
     let name = format!("{}/{kind}:1", registry.address());
     layout.push(&name);
-    let growth = pull(bench, &name);
+    let growth = pull_and_measure_memory(bench, &name);
     let mut command = bench.docker.command(&["run", "--rm", &name, "sh", "-c", script]);
     let found = run(&mut command, TIMEOUT).ok().to_owned();
     run(&mut bench.docker.command(&["rmi", &name]), TIMEOUT).ok();
@@ -110,7 +110,7 @@ fn large_layers_are_pulled_intact_in_constant_memory() {
     let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
     let archive = bench.scratch.join("large.tar");
-    let (files, mebibytes) = (rounds(20_000, 1_000_000), rounds(100, 5 << 10));
+    let (files, mebibytes) = (short_or_full(20_000, 1_000_000), short_or_full(100, 5 << 10));
     let count = "find /large -type f | wc -l";
     // Warm-up pull, so that one-time allocations are not counted.
     write_many_files_tar(&archive, 1000);

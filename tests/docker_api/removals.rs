@@ -156,7 +156,7 @@ fn preexisting_bridge_survives_network_removal() {
     let name = &bridge.0;
     ip(&["link", "add", name, "type", "bridge"]);
     let option = format!("com.docker.network.bridge.name={name}");
-    let subnet = crate::networks::subnet(&bench, 1);
+    let subnet = crate::networks::unique_subnet(&bench, 1);
     let create = ["network", "create", "--subnet", &subnet, "-o", &option, "lent"];
     bench.docker.ok(&create);
     let echo = ["run", "--rm", "--network", "lent", "app", "echo", "there"];

@@ -9,14 +9,14 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 /// Timeout for a restart.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn state(bench: &TestBench, name: &str) -> String {
+fn container_state(bench: &TestBench, name: &str) -> String {
     let format = "{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}";
     bench.docker.ok(&["inspect", "--format", format, name])
 }
 
 fn wait_for_state(bench: &TestBench, name: &str, expected: &str) {
     until(&format!("{name} to be {expected}"), TIMEOUT, || {
-        (state(bench, name) == expected).then_some(())
+        (container_state(bench, name) == expected).then_some(())
     });
 }
 
@@ -58,13 +58,13 @@ fn restart_policies_restart_exited_containers() {
         wait_for_state(bench, "again", "exited 137 0");
         run("loop", "unless-stopped", "exit 1");
         until("the restart backoff", TIMEOUT, || {
-            state(bench, "loop").starts_with("restarting 1").then_some(())
+            container_state(bench, "loop").starts_with("restarting 1").then_some(())
         });
         docker.ok(&["stop", "loop"]);
         assert!(
-            state(bench, "loop").starts_with("exited 1 "),
+            container_state(bench, "loop").starts_with("exited 1 "),
             "{}",
-            state(bench, "loop")
+            container_state(bench, "loop")
         );
         let refused = docker.run(&["create", "--restart", "bad", "app", "true"]);
         assert!(
@@ -104,15 +104,17 @@ fn failed_restart_is_retried_and_reports_the_error() {
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     }
     until("a second try", TIMEOUT, || {
-        let tries = state(&bench, "always");
+        let tries = container_state(&bench, "always");
         (tries.starts_with("restarting 128 ") && !tries.ends_with(" 1")).then_some(())
     });
     let error = docker.ok(&["inspect", "--format", "{{.State.Error}}", "always"]);
     assert!(error.contains("missing"), "{error}");
-    assert_eq!(state(&bench, "no"), "exited 137 0");
+    assert_eq!(container_state(&bench, "no"), "exited 137 0");
     std::fs::rename(moved, layer_dir).unwrap();
     until("the container to run again", TIMEOUT, || {
-        state(&bench, "always").starts_with("running 0 ").then_some(())
+        container_state(&bench, "always")
+            .starts_with("running 0 ")
+            .then_some(())
     });
     docker.ok(&["rm", "-f", "always", "no"]);
     bench.finish();
@@ -159,12 +161,12 @@ fn kill_stops_a_restart_loop() {
         docker.ok(&["run", "-d", "--name", "loop", "--restart", "always", "app", "false"]);
         // After a few restarts the container spends most of its time in backoff.
         until("some restarts", TIMEOUT, || {
-            let state = state(bench, "loop");
+            let state = container_state(bench, "loop");
             let (_, count) = state.rsplit_once(' ')?;
             (count.parse::<u32>().ok()? > 4 && state.starts_with("restarting")).then_some(())
         });
         docker.ok(&["kill", "loop"]);
-        let ended = state(bench, "loop");
+        let ended = container_state(bench, "loop");
         assert!(ended.starts_with("exited "), "{ended}");
         // The container stays stopped, so a second kill fails.
         let again = docker.run(&["kill", "loop"]);

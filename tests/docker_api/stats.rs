@@ -12,7 +12,7 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 /// Timeout for a container to make progress or change state.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn get(bench: &TestBench, target: &str) -> Value {
+fn get_json(bench: &TestBench, target: &str) -> Value {
     let response = request_unix(&bench.engine.socket(), "GET", target, &[], b"").unwrap();
     assert_eq!(response.status, 200, "{target}: {}", response.text());
     serde_json::from_str(&response.text()).unwrap()
@@ -50,7 +50,7 @@ fn stats_report_resource_usage() {
         ]);
         docker.ok(&["create", "--name", "never", "app", "true"]);
         let stats = until("CPU time", TIMEOUT, || {
-            let stats = get(bench, "/containers/busy/stats?stream=0");
+            let stats = get_json(bench, "/containers/busy/stats?stream=0");
             let total = stats["cpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
             let before = stats["precpu_stats"]["cpu_usage"]["total_usage"].as_u64()?;
             (total > before && before > 0).then_some(stats)
@@ -64,12 +64,12 @@ fn stats_report_resource_usage() {
         let host = |key: &str| stats[key]["system_cpu_usage"].as_u64().unwrap();
         assert!(host("cpu_stats") > host("precpu_stats"), "{stats}");
         assert!(stats["networks"]["eth0"]["rx_bytes"].is_u64(), "{stats}");
-        let one_shot = get(bench, "/containers/idle/stats?stream=0&one-shot=1");
+        let one_shot = get_json(bench, "/containers/idle/stats?stream=0&one-shot=1");
         assert!(
             one_shot["networks"].is_null() && one_shot["precpu_stats"]["system_cpu_usage"].is_null(),
             "{one_shot}"
         );
-        let never_started = get(bench, "/containers/never/stats?stream=0");
+        let never_started = get_json(bench, "/containers/never/stats?stream=0");
         assert_eq!(never_started["read"], "0001-01-01T00:00:00Z");
         assert_eq!(never_started["pids_stats"], serde_json::json!({}));
         let format = "{{.Name}} {{.MemUsage}} {{.PIDs}}";
@@ -89,7 +89,7 @@ fn stats_report_resource_usage() {
 
 fn check_stats_while_paused(bench: &TestBench, name: &str) {
     bench.docker.ok(&["pause", name]);
-    let paused = get(bench, &format!("/containers/{name}/stats?stream=0&one-shot=1"));
+    let paused = get_json(bench, &format!("/containers/{name}/stats?stream=0&one-shot=1"));
     let used = &paused["cpu_stats"]["cpu_usage"]["total_usage"];
     assert!(used.as_u64().unwrap() > 0, "{paused}");
 }
@@ -181,7 +181,7 @@ fn update_changes_limits_and_restart_policy() {
         for (memory, swap) in [("128m", "256m"), ("32m", "48m")] {
             let shown = docker.ok(&["update", "--memory", memory, "--memory-swap", swap, "box"]);
             assert_eq!(shown, "box");
-            let limit = get(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
+            let limit = get_json(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
             let bytes = memory.trim_end_matches('m').parse::<u64>().unwrap() * 1024 * 1024;
             assert_eq!(limit, bytes);
             assert_eq!(inspect("{{.HostConfig.Memory}}"), bytes.to_string());
@@ -206,7 +206,7 @@ fn update_changes_limits_and_restart_policy() {
         );
         let allowed = docker.ok(&["exec", "box", "grep", "Cpus_allowed_list", "/proc/self/status"]);
         assert_eq!(allowed.split_whitespace().last(), Some("0"));
-        let pids = || get(bench, "/containers/box/stats?stream=0&one-shot=1")["pids_stats"]["limit"].clone();
+        let pids = || get_json(bench, "/containers/box/stats?stream=0&one-shot=1")["pids_stats"]["limit"].clone();
         assert_eq!(pids(), 77);
         docker.ok(&["update", "--pids-limit", "-1", "box"]);
         assert_eq!(pids(), Value::Null);
@@ -237,7 +237,7 @@ fn update_changes_limits_and_restart_policy() {
         docker.ok(&["stop", "-t", "0", "box"]);
         docker.ok(&["update", "--memory", "40m", "--memory-swap", "80m", "box"]);
         docker.ok(&["start", "box"]);
-        let limit = get(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
+        let limit = get_json(bench, "/containers/box/stats?stream=0&one-shot=1")["memory_stats"]["limit"].clone();
         assert_eq!(limit, 40 * 1024 * 1024);
         docker.ok(&["update", "--restart", "always", "box"]);
         docker.ok(&["exec", "-d", "box", "sh", "-c", "kill -9 -1"]);

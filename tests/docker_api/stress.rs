@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{request, rounds, run, until};
+use berth_harness::{request, run, short_or_full, until};
 
 use crate::TestBench;
 use crate::kills::Api;
@@ -24,12 +24,12 @@ const MAX_INTERFACE_NAME_LEN: usize = 15;
 
 /// Number of files in the large test layer, 100 per directory.
 fn file_count() -> usize {
-    rounds(1_000, 10_000)
+    short_or_full(1_000, 10_000)
 }
 
 fn container_count() -> usize {
     let text = std::env::var("BERTH_STRESS_CONTAINERS");
-    text.map_or(rounds(CONTAINERS, FULL_RUN_CONTAINERS), |text| {
+    text.map_or(short_or_full(CONTAINERS, FULL_RUN_CONTAINERS), |text| {
         text.parse().expect("BERTH_STRESS_CONTAINERS is a number")
     })
 }
@@ -140,7 +140,7 @@ fn run_concurrently(names: &[String], action: impl Fn(&str) + Sync) -> Duration 
 }
 
 /// Returns each container's published host port and IP address.
-fn endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
+fn container_endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
     let endpoint = |name: &String| {
         let found = api
             .expect_status("GET", &format!("/containers/{name}/json"), "", 200)
@@ -158,7 +158,7 @@ fn endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
 }
 
 /// Returns the namespace IDs of these containers.
-fn namespaces(api: &Api, names: &[String]) -> BTreeSet<String> {
+fn container_namespace_ids(api: &Api, names: &[String]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for name in names {
         let document = api
@@ -205,7 +205,7 @@ fn uptime() -> f64 {
 }
 
 /// Creates the containers, half on the default network and half on a user-defined one.
-fn create_all(api: &Api, names: &[String]) -> Duration {
+fn create_containers(api: &Api, names: &[String]) -> Duration {
     run_concurrently(names, |name| {
         let even = name.ends_with(['0', '2', '4', '6', '8']);
         let network = if even { "bridge" } else { "many" };
@@ -220,7 +220,7 @@ fn create_all(api: &Api, names: &[String]) -> Duration {
 
 /// Asserts that each container has a unique IP address and serves HTTP on its published port.
 fn assert_all_serving(api: &Api, names: &[String]) {
-    let endpoints = endpoints(api, names);
+    let endpoints = container_endpoints(api, names);
     let distinct: BTreeSet<_> = endpoints.iter().map(|(_, address)| address).collect();
     assert_eq!(
         distinct.len(),
@@ -263,7 +263,7 @@ fn many_concurrent_containers_leak_nothing() {
     });
     let count = container_count();
     let names: Vec<String> = (0..count).map(|number| format!("box{number}")).collect();
-    let created = create_all(&api, &names);
+    let created = create_containers(&api, &names);
     let started = run_concurrently(&names, |name| {
         drop(api.expect_status("POST", &format!("/containers/{name}/start"), "", 204))
     });
@@ -282,7 +282,7 @@ fn many_concurrent_containers_leak_nothing() {
         elements(&during) >= elements(&before) + count,
         "each has a port published"
     );
-    let namespace_ids = namespaces(&api, &names);
+    let namespace_ids = container_namespace_ids(&api, &names);
     assert_eq!(namespace_ids.len(), count * 5, "each has namespaces of its own");
     let listed = api.expect_status("GET", "/containers/json", "", 200).json();
     assert_eq!(listed.as_array().unwrap().len(), count);

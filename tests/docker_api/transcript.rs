@@ -21,7 +21,7 @@ fn basic_docker_commands_work() {
         let announced = version.strip_suffix(" linux");
         assert!(
             announced == Some("1.44")
-                || announced == Some("1.41") && bench.engine.differs("dockerd 20.10 announces 1.41"),
+                || announced == Some("1.41") && bench.engine.skip_if_reference_differs("dockerd 20.10 announces 1.41"),
             "{version}"
         );
         assert!(docker.ok(&["version"]).contains("Server:"));
@@ -87,7 +87,10 @@ fn check_web_server_lifecycle(bench: &TestBench) {
     });
     assert_eq!(docker.ok(&["restart", "-t", "1", "web"]), "web");
     let second = bench.address("web");
-    if !bench.engine.differs("dockerd may give the same address again") {
+    if !bench
+        .engine
+        .skip_if_reference_differs("dockerd may give the same address again")
+    {
         assert_ne!(first, second, "a restart gives another address");
     }
     until("the page after the restart", Duration::from_secs(5), || {

@@ -13,7 +13,7 @@ fn mounts_below(path: &std::path::Path) -> usize {
         .count()
 }
 
-fn create(bench: &TestBench, name: &str, options: &[&str]) -> berth_harness::CommandOutput {
+fn create_volume(bench: &TestBench, name: &str, options: &[&str]) -> berth_harness::CommandOutput {
     let flags = options.iter().flat_map(|option| ["--opt", option]);
     let args: Vec<&str> = ["volume", "create"].into_iter().chain(flags).chain([name]).collect();
     bench.docker.run(&args)
@@ -25,8 +25,8 @@ fn volume_can_bind_a_host_directory() {
     let host_dir = bench.scratch.join("place");
     fs::create_dir(&host_dir).unwrap();
     let device = format!("device={}", host_dir.display());
-    create(&bench, "host", &["type=none", "o=bind", &device]).ok();
-    create(&bench, "still", &["type=none", "o=bind,ro", &device]).ok();
+    create_volume(&bench, "host", &["type=none", "o=bind", &device]).ok();
+    create_volume(&bench, "still", &["type=none", "o=bind,ro", &device]).ok();
     let docker = &bench.docker;
     let volumes = bench.data_dir().join("volumes");
     let shown = docker.ok(&["volume", "inspect", "-f", "{{.Options.o}} {{.Options.type}}", "host"]);
@@ -71,7 +71,7 @@ fn volume_can_bind_a_host_directory() {
 fn tmpfs_volume_is_shared_while_in_use() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    create(&bench, "mem", &["type=tmpfs", "device=tmpfs", "o=size=1m,uid=7"]).ok();
+    create_volume(&bench, "mem", &["type=tmpfs", "device=tmpfs", "o=size=1m,uid=7"]).ok();
     docker.ok(&["run", "-d", "--name", "one", "-v", "mem:/m", "app", "sleep", "1000"]);
     docker.ok(&["exec", "one", "sh", "-c", "echo a > /m/a"]);
     let other = [
@@ -107,9 +107,9 @@ fn tmpfs_volume_is_shared_while_in_use() {
 #[test]
 fn invalid_volume_options_are_reported() {
     let bench = TestBench::new();
-    create(&bench, "half", &["type=none"]).assert_fails("missing required option: \"device\"");
-    create(&bench, "size", &["size=1g"]).assert_fails("a quota for a volume");
-    create(&bench, "gone", &["type=none", "o=bind", "device=/nothing/here"]).ok();
+    create_volume(&bench, "half", &["type=none"]).assert_fails("missing required option: \"device\"");
+    create_volume(&bench, "size", &["size=1g"]).assert_fails("a quota for a volume");
+    create_volume(&bench, "gone", &["type=none", "o=bind", "device=/nothing/here"]).ok();
     let docker = &bench.docker;
     docker
         .run(&["run", "--rm", "-v", "gone:/d", "app", "true"])

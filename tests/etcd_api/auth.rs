@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, rounds, until};
+use berth_harness::{Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, short_or_full, until};
 
 use crate::{Member, on_berth, reference_only};
 
@@ -150,7 +150,7 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
 
 #[test]
 fn wrong_password_flood_does_not_delay_valid_clients() {
-    let flood_size = rounds(60, 200);
+    let flood_size = short_or_full(60, 200);
     on_berth(|member| {
         let address = member.address();
         enable_auth(address, "/a/*");

@@ -242,7 +242,7 @@ fn run_step(step: &Step, client: &mut CaseClient<'_>) -> Vec<String> {
 }
 
 /// Runs one case file. Returns the number of cases and the mismatches.
-fn run(file: &Path, member: &Member, mode: ConnectionMode) -> (usize, Vec<String>) {
+fn run_case_file(file: &Path, member: &Member, mode: ConnectionMode) -> (usize, Vec<String>) {
     let program = member.name();
     let steps = parse(&std::fs::read_to_string(file).unwrap(), program);
     let mut client = CaseClient {
@@ -288,7 +288,7 @@ fn run_all(mode: ConnectionMode, fresh: impl Fn() -> Member) {
     for file in &files {
         let member = fresh();
         program = member.name();
-        let (cases, differences) = run(file, &member, mode);
+        let (cases, differences) = run_case_file(file, &member, mode);
         assert!(cases > 0, "{} has no case", file.display());
         count += cases;
         mismatches.extend(differences);

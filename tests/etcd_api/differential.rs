@@ -1,7 +1,7 @@
 //! Differential test: sends the same random request sequences to etcd and Berth. The responses must match
 //! except for times.
 
-use berth_harness::{Response, rounds};
+use berth_harness::{Response, short_or_full};
 
 use crate::wire::RawConnection;
 use crate::{Member, print_summary, reference_only};
@@ -118,7 +118,7 @@ fn percent_encode(key: &[u8]) -> String {
 }
 
 /// Runs one request sequence against both servers. Returns the index and key of each recent event.
-fn run(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u64, String)> {
+fn compare_random_requests(seed: u64, etcd: &mut RawConnection, berth: &mut RawConnection) -> Vec<(u64, String)> {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut index = 3;
     let mut events = Vec::new();
@@ -152,10 +152,10 @@ fn random_requests_get_identical_responses() {
     if reference_only() {
         return;
     }
-    for seed in [0x9E37_79B9, 0x1234_5678_9ABC].into_iter().take(rounds(1, 2)) {
+    for seed in [0x9E37_79B9, 0x1234_5678_9ABC].into_iter().take(short_or_full(1, 2)) {
         let (one, other) = (Member::etcd(), Member::berth());
         let (mut etcd, mut berth) = (RawConnection::open(&one), RawConnection::open(&other));
-        let events = run(seed, &mut etcd, &mut berth);
+        let events = compare_random_requests(seed, &mut etcd, &mut berth);
         assert!(events.len() > 100, "only {} events", events.len());
         for (index, key) in &events {
             let request = KeysRequest {

@@ -11,7 +11,7 @@ fn counters(member: &Member) -> Value {
     member.request("GET", "/v2/stats/store", "").json()
 }
 
-fn count(stats: &Value, name: &str) -> u64 {
+fn counter_value(stats: &Value, name: &str) -> u64 {
     stats[name]
         .as_u64()
         .unwrap_or_else(|| panic!("{name} is missing in {stats}"))
@@ -44,7 +44,7 @@ fn each_write_increments_exactly_one_counter() {
                 if other.starts_with("gets") {
                     continue;
                 }
-                let expected = count(&before, other) + u64::from(other == name);
+                let expected = counter_value(&before, other) + u64::from(other == name);
                 assert_eq!(value, expected, "{other} after {method} {target} on {}", member.name());
             }
         }
@@ -52,8 +52,8 @@ fn each_write_increments_exactly_one_counter() {
         member.request("PUT", "/v2/keys/k?ttl=bad", "value=1");
         let after = counters(member);
         assert_eq!(
-            count(&after, "setsFail"),
-            count(&before, "setsFail"),
+            counter_value(&after, "setsFail"),
+            counter_value(&before, "setsFail"),
             "a parameter error counts nothing"
         );
     });
@@ -69,19 +69,22 @@ fn reads_increment_get_counters() {
         member.request("GET", "/v2/keys/?quorum=true", "");
         member.request("GET", "/v2/keys/?recursive=bad", "");
         let stats = counters(member);
-        assert_eq!((count(&stats, "getsSuccess"), count(&stats, "getsFail")), (4, 1));
+        assert_eq!(
+            (counter_value(&stats, "getsSuccess"), counter_value(&stats, "getsFail")),
+            (4, 1)
+        );
     });
 }
 
 #[test]
 fn expiries_are_counted() {
     on_etcd_and_berth(|member| {
-        let before = count(&counters(member), "expireCount");
+        let before = counter_value(&counters(member), "expireCount");
         member.request("PUT", "/v2/keys/d", "dir=true&ttl=1");
         member.request("PUT", "/v2/keys/d/k", "value=1&ttl=100");
         member.request("PUT", "/v2/keys/k", "value=1&ttl=1");
         until("two expiries", Duration::from_secs(6), || {
-            (count(&counters(member), "expireCount") == before + 2).then_some(())
+            (counter_value(&counters(member), "expireCount") == before + 2).then_some(())
         });
         assert_eq!(
             member.request("GET", "/v2/keys/", "").text().trim_end(),
@@ -93,7 +96,7 @@ fn expiries_are_counted() {
 #[test]
 fn watcher_count_drops_when_client_disconnects() {
     on_etcd_and_berth(|member| {
-        let watchers = || count(&counters(member), "watchers");
+        let watchers = || counter_value(&counters(member), "watchers");
         assert_eq!(watchers(), 0);
         let long_poll = Stream::open(member.address(), "/v2/keys/k?wait=true");
         let stream = Stream::open(member.address(), "/v2/keys/?wait=true&stream=true&recursive=true");

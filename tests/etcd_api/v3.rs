@@ -3,19 +3,21 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Scratch, Store, V3, V3Stream, base64, decode_int64, decode_text, request, run, until};
+use berth_harness::{
+    Berth, Scratch, Store, V3JsonClient, V3Stream, base64, decode_int64, decode_text, request, run, until,
+};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DENIED: &str = "etcdserver: permission denied";
 
-fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3) {
+fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3JsonClient) {
     let store = Store::start_in(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch.join("data"), flags);
-    let client = V3::new(store.address());
+    let client = V3JsonClient::new(store.address());
     (store, client)
 }
 
-fn watch(client: &V3, create: &Value) -> V3Stream {
+fn watch(client: &V3JsonClient, create: &Value) -> V3Stream {
     let mut responses = client.stream("watch", &[json!({"create_request": create})]).unwrap();
     assert_eq!(responses.next().unwrap()["created"], true);
     responses
@@ -25,10 +27,10 @@ fn status_of(store: &Store, method: &str, target: &str) -> u16 {
     request(store.address(), method, target, &[], b"").unwrap().status
 }
 
-fn log_in(client: &V3, name: &str) -> V3 {
+fn log_in(client: &V3JsonClient, name: &str) -> V3JsonClient {
     let response = client.ok("auth/authenticate", &json!({"name": name, "password": "pw"}));
     let token = response["token"].as_str().unwrap().to_owned();
-    V3 {
+    V3JsonClient {
         token,
         ..client.clone()
     }
@@ -50,7 +52,7 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     assert_eq!(status_of(&store, "PUT", "/v2/keys/old?value=1"), 201);
     store.kill();
     store.restart();
-    let client = V3::new(store.address());
+    let client = V3JsonClient::new(store.address());
     assert_eq!(client.get("/old"), Ok(None));
     let get_at = |revision: i64| client.call("kv/range", &json!({"key": base64("/k"), "revision": revision}));
     assert_eq!(decode_text(&get_at(10).unwrap()["kvs"][0]["value"]), "7");
@@ -169,7 +171,7 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     ] {
         assert_eq!(ann.call(path, &request).unwrap_err(), DENIED, "{path} {request}");
     }
-    let by_password = V3 {
+    let by_password = V3JsonClient {
         token: format!("Basic {}", base64("ann:pw")),
         ..client.clone()
     };
@@ -208,7 +210,8 @@ fn auth_enabled_through_v2_requires_a_token_in_v3() {
 fn lock_passes_to_next_waiter_only_after_lease_expires() {
     let scratch = Scratch::new();
     let (_store, client) = start(&scratch, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
-    let lock = |client: &V3, lease: i64| client.call("lock/lock", &json!({"name": base64("l"), "lease": lease}));
+    let lock =
+        |client: &V3JsonClient, lease: i64| client.call("lock/lock", &json!({"name": base64("l"), "lease": lease}));
     for (id, ttl) in [(2, 60), (3, 60), (1, 1)] {
         client.ok("lease/grant", &json!({"ID": id, "TTL": ttl}));
     }
@@ -218,7 +221,7 @@ fn lock_passes_to_next_waiter_only_after_lease_expires() {
     // A waiter that times out does not block later waiters.
     assert!(
         lock(
-            &V3 {
+            &V3JsonClient {
                 timeout: Duration::from_millis(200),
                 ..client.clone()
             },

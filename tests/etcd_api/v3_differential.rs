@@ -1,13 +1,13 @@
 //! Differential tests: etcd and Berth get the same v3 requests, and the responses must match except for IDs
 //! and Raft term.
 
-use berth_harness::{V3, base64, decode_int64, rounds};
+use berth_harness::{V3JsonClient, base64, decode_int64, short_or_full};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
 use crate::Member;
 
-struct EtcdAndBerth([V3; 2], [Member; 2]);
+struct EtcdAndBerth([V3JsonClient; 2], [Member; 2]);
 
 /// Strips the cluster ID, member ID and Raft term from the response header.
 fn normalize_response(mut response: Value) -> Value {
@@ -20,7 +20,7 @@ fn normalize_response(mut response: Value) -> Value {
 impl EtcdAndBerth {
     fn new() -> EtcdAndBerth {
         let members = [Member::etcd(), Member::berth()];
-        EtcdAndBerth([0, 1].map(|index| V3::new(members[index].address())), members)
+        EtcdAndBerth([0, 1].map(|index| V3JsonClient::new(members[index].address())), members)
     }
 
     fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
@@ -121,7 +121,7 @@ fn random_txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
 fn random_requests_produce_same_responses_and_events_as_etcd() {
     let (both, rng) = (EtcdAndBerth::new(), &mut Rng::with_seed(3));
     let (mut revision, mut compacted) = (1, 1);
-    for _ in 0..rounds(600, 6_000) {
+    for _ in 0..short_or_full(600, 6_000) {
         let lease = rng.u8(1..3);
         let (path, request) = match rng.u8(..40) {
             0 if revision > 12 => (

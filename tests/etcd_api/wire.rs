@@ -123,7 +123,7 @@ pub(crate) fn expecting_close(exchange: Exchange) -> Exchange {
     }
 }
 
-fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
+fn check_exchange(member: &Member, exchange: &Exchange) -> Vec<String> {
     let mut connection = RawConnection::open(member);
     connection.send(&exchange.raw_request);
     let mut mismatches = Vec::new();
@@ -157,9 +157,12 @@ fn check(member: &Member, exchange: &Exchange) -> Vec<String> {
     mismatches
 }
 
-pub(crate) fn check_all(exchanges: &[Exchange]) {
+pub(crate) fn check_exchanges(exchanges: &[Exchange]) {
     on_etcd_and_berth(|member| {
-        let mismatches: Vec<String> = exchanges.iter().flat_map(|exchange| check(member, exchange)).collect();
+        let mismatches: Vec<String> = exchanges
+            .iter()
+            .flat_map(|exchange| check_exchange(member, exchange))
+            .collect();
         let count = exchanges.len();
         print_summary(&format!(
             "{count} exchanges against {}, {} wrong",
@@ -181,7 +184,7 @@ pub(crate) fn get(target: &str) -> String {
 
 #[test]
 fn keep_alive_and_pipelining_work() {
-    check_all(&[
+    check_exchanges(&[
         exchange(
             "a write on a keep-alive connection",
             put("a", "value=1"),
@@ -229,7 +232,7 @@ fn keep_alive_and_pipelining_work() {
 
 #[test]
 fn http_1_0_is_supported() {
-    check_all(&[
+    check_exchanges(&[
         expecting_close(exchange(
             "closed after the response",
             "GET /v2/keys HTTP/1.0\r\n\r\n",
@@ -255,7 +258,7 @@ fn http_1_0_is_supported() {
 
 #[test]
 fn unusual_request_targets_and_methods_are_handled() {
-    check_all(&[
+    check_exchanges(&[
         exchange(
             "an absolute target",
             "GET http://elsewhere.example:99/v2/keys?recursive=false HTTP/1.1\r\nHost: a\r\n\r\n",
@@ -288,7 +291,7 @@ fn unusual_request_targets_and_methods_are_handled() {
 fn malformed_request_closes_the_connection() {
     let with_headers = |headers: &str| format!("GET /v2/keys HTTP/1.1\r\n{headers}\r\n");
     let bad_request = &[("GET", "400…")];
-    check_all(&[
+    check_exchanges(&[
         expecting_close(exchange(
             "no host",
             with_headers(""),
@@ -327,7 +330,7 @@ fn connection_is_reusable_after_a_watch() {
         ("GET", "200 {\"action\":\"set\"…\"value\":\"seen\"…"),
         ("GET", "200 {\"action\":\"get\"…\"value\":\"seen\"…"),
     ];
-    check_all(&[
+    check_exchanges(&[
         exchange("a first write", put("w", "value=seen"), &[("PUT", "201 …")]),
         exchange(
             "a watch served from history, then a read",

@@ -4,7 +4,7 @@ use std::net::Shutdown;
 
 use berth_harness::request;
 
-use crate::wire::{FORM, RawConnection, check_all, exchange, expecting_close, get};
+use crate::wire::{FORM, RawConnection, check_exchanges, exchange, expecting_close, get};
 use crate::{ServerProcess, on_etcd_and_berth};
 
 #[test]
@@ -15,7 +15,7 @@ fn unused_request_bodies_are_drained() {
         format!("{line} HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: {length}\r\n\r\n{body}{next_request}")
     };
     let not_found = ("GET", "404 {\"errorCode\":100…");
-    check_all(&[
+    check_exchanges(&[
         exchange(
             "of GET",
             with_body("GET /v2/keys", "recursive=bad"),
@@ -65,7 +65,7 @@ fn chunked(headers: &str, body: &str) -> String {
 
 #[test]
 fn chunked_bodies_are_decoded() {
-    check_all(&[
+    check_exchanges(&[
         exchange(
             "one chunk",
             chunked("", "7\r\nvalue=1\r\n0\r\n\r\n"),
@@ -102,7 +102,7 @@ fn chunked_bodies_are_decoded() {
 #[test]
 fn content_length_is_validated() {
     let put_with = |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
-    check_all(&[
+    check_exchanges(&[
         exchange(
             "with 100 Continue",
             put_with("Content-Length: 7\r\nExpect: 100-continue\r\n", "value=5"),

@@ -35,7 +35,7 @@ pub(crate) fn watch(key: impl Into<Bytes>) -> WatchRequest {
     }
 }
 
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+pub(crate) fn encode_grpc_frame(message: &impl Message) -> Bytes {
     let length = u32::try_from(message.encoded_len()).unwrap();
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()]
         .concat()

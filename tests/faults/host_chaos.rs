@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{rounds, run, until};
+use berth_harness::{run, short_or_full, until};
 
 use crate::single_host::SingleHost;
 
@@ -24,17 +24,17 @@ type Incident = (&'static str, fn(&mut SingleHost));
 
 const INCIDENTS: [Incident; 8] = [
     ("the power fails", SingleHost::power_cycle),
-    ("the disk is full", full_disk),
-    ("the engine is killed", killed_engine),
+    ("the disk is full", inject_full_disk),
+    ("the engine is killed", kill_and_restart_engine),
     ("the keeper is killed", SingleHost::kill_keeper),
-    ("the files of a layer are deleted", lost_layer),
-    ("nftables is restarted", flushed_tables),
-    ("all bridges are deleted", deleted_bridges),
-    ("a clean-up job deletes the run directory", deleted_run_directory),
+    ("the files of a layer are deleted", inject_lost_image_layer),
+    ("nftables is restarted", flush_nftables),
+    ("all bridges are deleted", delete_bridges),
+    ("a clean-up job deletes the run directory", delete_run_directory),
 ];
 
 /// Fills the disk, kills a container, kills the engine repeatedly, then frees the space.
-fn full_disk(host: &mut SingleHost) {
+fn inject_full_disk(host: &mut SingleHost) {
     let ballast = host.disk.fill();
     host.kill_random_container();
     for _ in 0..2 {
@@ -46,13 +46,13 @@ fn full_disk(host: &mut SingleHost) {
     File::open(host.data_dir()).unwrap().sync_all().unwrap();
 }
 
-fn killed_engine(host: &mut SingleHost) {
+fn kill_and_restart_engine(host: &mut SingleHost) {
     host.engine.kill();
     host.engine.restart();
 }
 
 /// Deletes a layer's files, kills a container, then imports the image again.
-fn lost_layer(host: &mut SingleHost) {
+fn inject_lost_image_layer(host: &mut SingleHost) {
     let image = host.request("GET", "/images/app/json", "");
     let layer = image["RootFS"]["Layers"][0].as_str().unwrap();
     let layers = host.data_dir().join("images").join("layers");
@@ -61,12 +61,12 @@ fn lost_layer(host: &mut SingleHost) {
     host.import_image();
 }
 
-fn flushed_tables(host: &mut SingleHost) {
+fn flush_nftables(host: &mut SingleHost) {
     run_ok("nft flush ruleset");
     maybe_restart(host);
 }
 
-fn deleted_bridges(host: &mut SingleHost) {
+fn delete_bridges(host: &mut SingleHost) {
     for line in run_ok("ip -o link show type bridge").lines() {
         let name = line.split(':').nth(1).unwrap_or_default().trim();
         run_ok(&format!("ip link delete {name}"));
@@ -74,7 +74,7 @@ fn deleted_bridges(host: &mut SingleHost) {
     maybe_restart(host);
 }
 
-fn deleted_run_directory(host: &mut SingleHost) {
+fn delete_run_directory(host: &mut SingleHost) {
     std::fs::remove_dir_all(host.run_directory()).unwrap();
     maybe_restart(host);
     until("the run directory to be back", TIMEOUT, || {
@@ -86,7 +86,7 @@ fn deleted_run_directory(host: &mut SingleHost) {
 /// Restarts the engine half of the time: it must detect missing resources both while running and at startup.
 fn maybe_restart(host: &mut SingleHost) {
     if host.random.bool() {
-        killed_engine(host);
+        kill_and_restart_engine(host);
     }
 }
 
@@ -105,7 +105,7 @@ fn single_host_recovers_from_random_incidents() {
         host.start_web_container();
     }
     host.wait_for_expected_state();
-    for _ in 0..rounds(ROUNDS, FULL_RUN_ROUNDS) {
+    for _ in 0..short_or_full(ROUNDS, FULL_RUN_ROUNDS) {
         let mut incidents = INCIDENTS;
         host.random.shuffle(&mut incidents);
         for (description, inject) in incidents {
@@ -127,7 +127,7 @@ fn single_host_recovers_from_random_incidents() {
 fn acknowledged_operations_survive_a_power_cut() {
     let mut host = SingleHost::start(berth_harness::seed(1));
     host.start_web_container();
-    for _ in 0..rounds(1, 30) {
+    for _ in 0..short_or_full(1, 30) {
         for _ in 0..4 {
             host.random_operation();
         }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Scratch, Store, request, rounds, until};
+use berth_harness::{Scratch, Store, request, short_or_full, until};
 
 use crate::berth;
 
@@ -45,7 +45,7 @@ fn stored_value(address: SocketAddr, writer: u64) -> u64 {
 
 #[test]
 fn kills_lose_no_acknowledged_write() {
-    let rounds = rounds(ROUNDS, FULL_RUN_ROUNDS);
+    let rounds = short_or_full(ROUNDS, FULL_RUN_ROUNDS);
     let scratch = Scratch::new();
     // Snapshot often, so that some kills land during snapshots and log compaction.
     let mut store = Store::start_in(&berth(), &scratch.join("store"), &["--snapshot-count", "500"]);

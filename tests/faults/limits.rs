@@ -35,7 +35,7 @@ const DECLARED_FORM_BYTES: usize = 64 << 20;
 const MAX_DRAINED_BYTES: usize = 256 << 10;
 
 /// Sends one raw request on a new connection and returns the status code.
-fn status(address: SocketAddr, bytes: &[u8]) -> u16 {
+fn raw_request_status(address: SocketAddr, bytes: &[u8]) -> u16 {
     let mut socket = connect(address);
     socket.write_all(bytes).unwrap();
     let head = read_headers(&mut socket);
@@ -50,11 +50,12 @@ fn check_limit(
     build_request: impl Fn(usize) -> String,
     expected: [u16; 3],
 ) {
-    let statuses = [limit - 1, limit, limit + 1].map(|size| status(address, build_request(size).as_bytes()));
+    let statuses =
+        [limit - 1, limit, limit + 1].map(|size| raw_request_status(address, build_request(size).as_bytes()));
     assert_eq!(statuses, expected, "{description}, around {limit}");
 }
 
-fn get_with(headers: &str) -> String {
+fn get_request_with_headers(headers: &str) -> String {
     format!("GET /v2/keys HTTP/1.1\r\nHost: t\r\n{headers}\r\n")
 }
 
@@ -73,12 +74,12 @@ fn header_and_uri_limits_are_enforced() {
     let address = store.address();
     let headers = |count: usize| {
         let extra_headers: String = (1..count).map(|number| format!("X-{number}: x\r\n")).collect();
-        get_with(&extra_headers)
+        get_request_with_headers(&extra_headers)
     };
     check_limit(address, "headers", MAX_HEADERS, headers, [200, 200, 431]);
     let request_of_size = |bytes: usize| {
-        let rest = bytes - get_with("X: \r\n").len();
-        get_with(&format!("X: {}\r\n", "x".repeat(rest)))
+        let rest = bytes - get_request_with_headers("X: \r\n").len();
+        get_request_with_headers(&format!("X: {}\r\n", "x".repeat(rest)))
     };
     assert_eq!(request_of_size(MAX_HEADER_BYTES).len(), MAX_HEADER_BYTES);
     check_limit(
@@ -89,8 +90,8 @@ fn header_and_uri_limits_are_enforced() {
         [200, 200, 431],
     );
     // The headers never end; the server stops reading at the limit.
-    let endless = get_with(&format!("X: {}", "x".repeat(2 * MAX_HEADER_BYTES)));
-    assert_eq!(status(address, endless.trim_end().as_bytes()), 431);
+    let endless = get_request_with_headers(&format!("X: {}", "x".repeat(2 * MAX_HEADER_BYTES)));
+    assert_eq!(raw_request_status(address, endless.trim_end().as_bytes()), 431);
     let target = |bytes: usize| {
         let key = "k".repeat(bytes - "/v2/keys/".len());
         format!("GET /v2/keys/{key} HTTP/1.1\r\nHost: t\r\n\r\n")
@@ -104,7 +105,10 @@ fn header_and_uri_limits_are_enforced() {
         version_target,
         [200, 200, 414],
     );
-    assert_eq!(status(address, get_with("").as_bytes()), 200);
+    assert_eq!(
+        raw_request_status(address, get_request_with_headers("").as_bytes()),
+        200
+    );
 }
 
 #[test]
@@ -132,7 +136,11 @@ fn key_and_parameter_limits_are_enforced() {
         for number in ["18446744073709551616", "99999999999999999999999", "-1"] {
             let target = format!("/v2/keys/ttl?wait=true&{name}={number}");
             let text = format!("{method} {target} HTTP/1.1\r\nHost: t\r\nContent-Length: 0\r\n\r\n");
-            assert_eq!(status(address, text.as_bytes()), expected, "{name}={number}");
+            assert_eq!(
+                raw_request_status(address, text.as_bytes()),
+                expected,
+                "{name}={number}"
+            );
         }
     }
 }
@@ -179,7 +187,7 @@ fn body_limits_are_enforced() {
         if stays_open {
             sent.unwrap();
             assert!(read_response(&mut socket).starts_with("HTTP/1.1 200 "));
-            socket.write_all(get_with("").as_bytes()).unwrap();
+            socket.write_all(get_request_with_headers("").as_bytes()).unwrap();
             assert!(read_response(&mut socket).starts_with("HTTP/1.1 200 "));
         } else {
             until("the connection to close", TIMEOUT, || {
@@ -216,8 +224,12 @@ fn declared_but_unsent_bodies_do_not_block_writes() {
         held.push(socket);
     }
     let small = put("/v2/keys/small", "v");
-    assert_eq!(status(address, small.as_bytes()), 201);
-    assert_eq!(status(address, get_with("").as_bytes()), 200, "reads still work");
+    assert_eq!(raw_request_status(address, small.as_bytes()), 201);
+    assert_eq!(
+        raw_request_status(address, get_request_with_headers("").as_bytes()),
+        200,
+        "reads still work"
+    );
     drop(held);
 }
 
@@ -273,16 +285,16 @@ fn max_connections_is_enforced() {
     let scratch = Scratch::new();
     let store = Store::start_in(&berth(), &scratch.join("store"), &["--max-connections", "3"]);
     let address = store.address();
-    let mut open = open_connections(address, 3, get_with("").as_bytes());
+    let mut open = open_connections(address, 3, get_request_with_headers("").as_bytes());
     for socket in &mut open {
         read_response(socket);
     }
-    let mut waiting = open_connections(address, 1, get_with("").as_bytes()).remove(0);
+    let mut waiting = open_connections(address, 1, get_request_with_headers("").as_bytes()).remove(0);
     let description = "three connections, and no fourth";
     until(description, TIMEOUT, || (connection_count(&store) == 3).then_some(()));
     // The fourth connection sits in the accept backlog, so only the other three get responses.
     for socket in &mut open {
-        socket.write_all(get_with("").as_bytes()).unwrap();
+        socket.write_all(get_request_with_headers("").as_bytes()).unwrap();
         read_response(socket);
     }
     waiting.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
@@ -300,7 +312,7 @@ fn max_connections_per_address_is_enforced() {
     let flags = ["--max-connections-per-address", "3"];
     let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
     let address = store.address();
-    let mut open = open_connections(address, 3, get_with("").as_bytes());
+    let mut open = open_connections(address, 3, get_request_with_headers("").as_bytes());
     for socket in &mut open {
         read_response(socket);
     }
@@ -323,7 +335,7 @@ fn max_connections_per_address_is_enforced() {
     drop(open.pop());
     until("a free connection slot", TIMEOUT, || {
         let mut socket = connect(address);
-        (socket.write_all(get_with("").as_bytes()).is_ok() && !is_closed(&mut socket)).then_some(())
+        (socket.write_all(get_request_with_headers("").as_bytes()).is_ok() && !is_closed(&mut socket)).then_some(())
     });
 }
 

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Scratch, Store, rounds};
+use berth_harness::{Scratch, Store, short_or_full};
 
 use crate::berth;
 use crate::raw::{connect, read_response};
@@ -34,8 +34,9 @@ const MAX_LATENCY: Duration = Duration::from_secs(15);
 /// To run with a million keys: `BERTH_TEST_DUE_KEYS=1000000 cargo xtask test due_in_one_second`.
 #[test]
 fn many_keys_due_in_one_second_expire_promptly() {
-    let key_count = std::env::var("BERTH_TEST_DUE_KEYS")
-        .map_or(rounds(KEY_COUNT, FULL_RUN_KEY_COUNT), |text| text.parse().unwrap());
+    let key_count = std::env::var("BERTH_TEST_DUE_KEYS").map_or(short_or_full(KEY_COUNT, FULL_RUN_KEY_COUNT), |text| {
+        text.parse().unwrap()
+    });
     let batches = key_count / BATCH_SIZE;
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);

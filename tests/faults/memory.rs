@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_etcd3::kv::{Compare, PutRequest, RequestOp, TxnRequest};
-use berth_harness::{Response, Scratch, Store, V3, base64, eventually, need_root, request};
+use berth_harness::{Response, Scratch, Store, V3JsonClient, base64, eventually, need_root, request};
 use serde_json::json;
 
-use crate::grpc::{GrpcConnection, framed, put, range, read, watch};
+use crate::grpc::{GrpcConnection, encode_grpc_frame, put, range, read, watch};
 use crate::raw::{open_connections, wrapper_script};
 
 const MEMORY_LIMIT: usize = 512 << 20;
@@ -66,8 +66,8 @@ impl MemoryLimitedStore {
         .unwrap()
     }
 
-    pub(crate) fn v3_client(&self) -> V3 {
-        V3::new(self.store.address())
+    pub(crate) fn v3_client(&self) -> V3JsonClient {
+        V3JsonClient::new(self.store.address())
     }
 
     pub(crate) fn metric(&self, name: &str) -> usize {
@@ -85,7 +85,7 @@ impl MemoryLimitedStore {
     }
 }
 
-pub(crate) fn txn_of(count: usize, operation: impl Into<RequestOp>) -> TxnRequest {
+pub(crate) fn txn_with_repeated_op(count: usize, operation: impl Into<RequestOp>) -> TxnRequest {
     TxnRequest {
         success: vec![operation.into(); count],
         ..TxnRequest::default()
@@ -107,7 +107,7 @@ async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
     let client = member.grpc().await;
     assert!(
         client
-            .concurrent_call_errors(1, "KV/Put", framed(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put("k", 1_400_000)))
             .await
             .is_empty()
     );
@@ -116,7 +116,9 @@ async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
         ..put("k", 0)
     };
     assert_all_errors_contain(
-        &client.concurrent_call_errors(2_000, "KV/Put", framed(&again)).await,
+        &client
+            .concurrent_call_errors(2_000, "KV/Put", encode_grpc_frame(&again))
+            .await,
         "database space exceeded",
     );
     assert!(member.metric("berth_memory_keys_bytes") <= MEMORY_LIMIT / 4 + 4096);
@@ -142,9 +144,9 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
     let member = MemoryLimitedStore::start();
     let client = member.grpc().await;
     for (count, method, request) in [
-        (100, "KV/Put", framed(&put("k", 1_000_000))),
-        (6_000, "KV/Put", framed(&put("small", 10))),
-        (200, "KV/Range", framed(&range("k", ""))),
+        (100, "KV/Put", encode_grpc_frame(&put("k", 1_000_000))),
+        (6_000, "KV/Put", encode_grpc_frame(&put("small", 10))),
+        (200, "KV/Range", encode_grpc_frame(&range("k", ""))),
     ] {
         assert_eq!(client.concurrent_call_errors(count, method, request).await, [""; 0]);
     }
@@ -152,7 +154,7 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
     for _ in 0..500 {
         watches.spawn(read(
             client
-                .start_call("Watch/Watch", framed(&watch("k")), false)
+                .start_call("Watch/Watch", encode_grpc_frame(&watch("k")), false)
                 .await
                 .unwrap(),
             1_400_000,
@@ -160,7 +162,7 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
     }
     assert!(
         client
-            .concurrent_call_errors(1, "KV/Put", framed(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put("k", 1_400_000)))
             .await
             .is_empty()
     );
@@ -186,7 +188,7 @@ async fn transaction_operations_work_and_response_size_are_limited() {
     };
     assert!(
         client
-            .concurrent_call_errors(1, "KV/Txn", framed(&fill))
+            .concurrent_call_errors(1, "KV/Txn", encode_grpc_frame(&fill))
             .await
             .is_empty()
     );
@@ -201,23 +203,28 @@ async fn transaction_operations_work_and_response_size_are_limited() {
             compare: vec![compare.clone(); 64],
             ..TxnRequest::default()
         };
-        let mut txn = txn_of(copies, conditions);
+        let mut txn = txn_with_repeated_op(copies, conditions);
         txn.failure.push(put("done", 1).into());
         txn
     };
     for (txn, text) in [
         (
-            txn_of(32, txn_of(32, txn_of(32, range("k0", "")))),
+            txn_with_repeated_op(32, txn_with_repeated_op(32, txn_with_repeated_op(32, range("k0", "")))),
             "too many operations",
         ),
         (costly(64), "too many keys"),
-        (txn_of(128, range("k", "l")), "more than 64 MiB"),
+        (txn_with_repeated_op(128, range("k", "l")), "more than 64 MiB"),
     ] {
-        assert_all_errors_contain(&client.concurrent_call_errors(1, "KV/Txn", framed(&txn)).await, text);
+        assert_all_errors_contain(
+            &client
+                .concurrent_call_errors(1, "KV/Txn", encode_grpc_frame(&txn))
+                .await,
+            text,
+        );
     }
     assert!(
         client
-            .concurrent_call_errors(3, "KV/Txn", framed(&costly(2)))
+            .concurrent_call_errors(3, "KV/Txn", encode_grpc_frame(&costly(2)))
             .await
             .is_empty()
     );
@@ -275,7 +282,7 @@ async fn stalled_readers_of_snapshots_time_out() {
     member.v3_client().put("large", &"v".repeat(1_000_000)).unwrap();
     let (stalled, request) = (
         GrpcConnection::connect(member.store.address(), 0).await,
-        framed(&berth_etcd3::Empty {}),
+        encode_grpc_frame(&berth_etcd3::Empty {}),
     );
     let mut bodies = Vec::new();
     for _ in 0..2 {

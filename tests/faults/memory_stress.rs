@@ -5,15 +5,15 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_harness::{eventually, rounds, seed, until};
+use berth_harness::{eventually, seed, short_or_full, until};
 use bytes::Bytes;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::grpc::{GrpcConnection, framed, put, range, watch};
-use crate::memory::{HTTP2_WINDOW, MemoryLimitedStore, TIMEOUT, txn_of};
+use crate::grpc::{GrpcConnection, encode_grpc_frame, put, range, watch};
+use crate::memory::{HTTP2_WINDOW, MemoryLimitedStore, TIMEOUT, txn_with_repeated_op};
 
 const LARGE_VALUE_BYTES: usize = 1_000_000;
 const ROUND_DURATION: Duration = Duration::from_secs(6);
@@ -35,7 +35,7 @@ enum Client {
     Abandoned(usize, &'static str, Bytes),
 }
 
-fn http(request_line: &str, content_length: usize, body: &str) -> Bytes {
+fn raw_http_request(request_line: &str, content_length: usize, body: &str) -> Bytes {
     format!(
         "{request_line} HTTP/1.1\r\nHost: a\r\nContent-Type: \
      application/x-www-form-urlencoded\r\nContent-Length: {content_length}\r\n\r\n{body}"
@@ -44,24 +44,28 @@ fn http(request_line: &str, content_length: usize, body: &str) -> Bytes {
 }
 
 fn clients() -> Vec<Client> {
-    let complete_request = |line: &str, body: &str| http(line, body.len(), body);
+    let complete_request = |line: &str, body: &str| raw_http_request(line, body.len(), body);
     let (form, large) = (
         format!("value={}", "v".repeat(LARGE_VALUE_BYTES)),
-        framed(&put("hot", LARGE_VALUE_BYTES)),
+        encode_grpc_frame(&put("hot", LARGE_VALUE_BYTES)),
     );
     let everything = r#"{"key":"AA==","range_end":"AA=="}"#;
     vec![
         // Greedy clients: many or large requests.
         Client::Http(24, complete_request("PUT /v2/keys/hot", &form), ReadMode::All),
         Client::Calls(30, "KV/Put", large.clone()),
-        Client::Calls(3_000, "KV/Put", framed(&put("small", 100))),
-        Client::Calls(300, "KV/Range", framed(&range("cold/0", ""))),
-        Client::Abandoned(1_500, "Watch/Watch", framed(&watch(vec![b'k'; 60_000]))),
+        Client::Calls(3_000, "KV/Put", encode_grpc_frame(&put("small", 100))),
+        Client::Calls(300, "KV/Range", encode_grpc_frame(&range("cold/0", ""))),
+        Client::Abandoned(1_500, "Watch/Watch", encode_grpc_frame(&watch(vec![b'k'; 60_000]))),
         // Slow readers.
         Client::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
         Client::Http(20, complete_request("POST /v3/kv/range", everything), ReadMode::Slowly),
         // Stalled clients that stop sending or never read.
-        Client::Http(40, http("PUT /v2/keys/never", 3 << 19, &form), ReadMode::Nothing),
+        Client::Http(
+            40,
+            raw_http_request("PUT /v2/keys/never", 3 << 19, &form),
+            ReadMode::Nothing,
+        ),
         Client::Http(
             100,
             complete_request("GET /v2/keys/hot?wait=true&stream=true", ""),
@@ -70,8 +74,8 @@ fn clients() -> Vec<Client> {
         Client::Http(2, complete_request("GET /berth/backup", ""), ReadMode::Nothing),
         Client::Abandoned(2_000, "KV/Put", large.slice(..5)),
         Client::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
-        Client::Abandoned(1_000, "KV/Range", framed(&range("\0", "\0"))),
-        Client::Abandoned(1_000, "Watch/Watch", framed(&watch("hot"))),
+        Client::Abandoned(1_000, "KV/Range", encode_grpc_frame(&range("\0", "\0"))),
+        Client::Abandoned(1_000, "Watch/Watch", encode_grpc_frame(&watch("hot"))),
         // Oversized requests.
         Client::Http(
             10,
@@ -83,8 +87,12 @@ fn clients() -> Vec<Client> {
             complete_request("POST /v3/kv/txn", &format!("[{}0]", r#"{"":0},"#.repeat(350_000))),
             ReadMode::All,
         ),
-        Client::Calls(10, "KV/Put", framed(&put("never", 4 * LARGE_VALUE_BYTES))),
-        Client::Calls(4, "KV/Txn", framed(&txn_of(64, txn_of(64, range("cold/0", ""))))),
+        Client::Calls(10, "KV/Put", encode_grpc_frame(&put("never", 4 * LARGE_VALUE_BYTES))),
+        Client::Calls(
+            4,
+            "KV/Txn",
+            encode_grpc_frame(&txn_with_repeated_op(64, txn_with_repeated_op(64, range("cold/0", "")))),
+        ),
     ]
 }
 
@@ -116,7 +124,7 @@ async fn call(address: SocketAddr, count: usize, method: &'static str, request: 
     None
 }
 
-async fn abandon(address: SocketAddr, count: usize, method: &'static str, request: Bytes) -> Option<()> {
+async fn start_abandoned_calls(address: SocketAddr, count: usize, method: &'static str, request: Bytes) -> Option<()> {
     let (client, mut open) = (GrpcConnection::connect(address, 0).await, Vec::new());
     for _ in 0..count {
         open.push(client.start_call(method, request.clone(), false).await.ok()?);
@@ -142,7 +150,7 @@ fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand:
             }
             Client::Calls(_, method, request) => drop(tasks.spawn(call(address, count, method, request.clone()))),
             Client::Abandoned(_, method, request) => {
-                drop(tasks.spawn(abandon(address, count, method, request.clone())))
+                drop(tasks.spawn(start_abandoned_calls(address, count, method, request.clone())))
             }
         }
     }
@@ -157,11 +165,11 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
         clients(),
     );
     let (address, value, mut written) = (member.store.address(), "v".repeat(LARGE_VALUE_BYTES), Vec::new());
-    for number in 0..rounds(8, 30) {
+    for number in 0..short_or_full(8, 30) {
         member.v3_client().put(&format!("cold/{number}"), &value).unwrap();
         assert_eq!(member.v2_request("PUT", &format!("cold/{number}"), &value).status, 201);
     }
-    for _ in 0..rounds(2, 30) {
+    for _ in 0..short_or_full(2, 30) {
         let revision = std::thread::scope(|scope| {
             let load = scope.spawn(|| run_round(address, &mut clients, &mut random));
             until("the round to finish", 2 * TIMEOUT, || {

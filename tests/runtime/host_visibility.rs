@@ -46,7 +46,9 @@ fn parse_mountinfo(text: &str) -> BTreeMap<String, (String, String, String)> {
 #[test]
 fn masked_paths_appear_empty() {
     let fixture = Fixture::new();
-    let is_reference = fixture.engine.differs("newer daemons hide more than 20.10");
+    let is_reference = fixture
+        .engine
+        .skip_if_reference_differs("newer daemons hide more than 20.10");
     let mut checked = 0;
     let throttles = (0..64)
         .map(|number| format!("/sys/devices/system/cpu/cpu{number}/thermal_throttle"))
@@ -63,14 +65,14 @@ fn masked_paths_appear_empty() {
         } else {
             format!("head -c 1 {path}; true")
         };
-        let output = fixture.script(&[], &script);
+        let output = fixture.run_script(&[], &script);
         assert!(["", "0"].contains(&output.as_str()), "{path}: {output}");
-        let mount_table = parse_mountinfo(&fixture.script(&[], "cat /proc/self/mountinfo"));
+        let mount_table = parse_mountinfo(&fixture.run_script(&[], "cat /proc/self/mountinfo"));
         assert!(mount_table.contains_key(&path), "{path} is not masked");
     }
     assert!(checked >= 3, "this host has too few of the paths to mask");
     // Control case: with `systempaths=unconfined` the paths are not masked.
-    let unconfined = fixture.script(
+    let unconfined = fixture.run_script(
         &["--security-opt", "systempaths=unconfined"],
         "cat /proc/self/mountinfo",
     );
@@ -81,7 +83,7 @@ fn masked_paths_appear_empty() {
 #[test]
 fn read_only_paths_reject_writes() {
     let fixture = Fixture::new();
-    let mount_table = parse_mountinfo(&fixture.script(&[], "cat /proc/self/mountinfo"));
+    let mount_table = parse_mountinfo(&fixture.run_script(&[], "cat /proc/self/mountinfo"));
     for path in READ_ONLY_PATHS {
         if !Path::new(path).exists() {
             continue;
@@ -110,8 +112,11 @@ fn read_only_paths_reject_writes() {
         "mkdir /sys/fs/cgroup/x",
         "chmod 777 /sys",
     ] {
-        let output = fixture.script(&[], &format!("({script}) 2>/dev/null && echo done; true"));
-        let is_exempt = script.contains("cgroup") && fixture.engine.differs("runc leaves the tmpfs above writable");
+        let output = fixture.run_script(&[], &format!("({script}) 2>/dev/null && echo done; true"));
+        let is_exempt = script.contains("cgroup")
+            && fixture
+                .engine
+                .skip_if_reference_differs("runc leaves the tmpfs above writable");
         assert!(output.is_empty() || is_exempt, "{script}: {output}");
     }
     fixture.finish();
@@ -128,13 +133,13 @@ fn no_control_group_can_be_changed_from_inside() {
                 if test -e $dir/$file; then (echo 0 > $dir/$file) && echo wrote $dir/$file; fi
             done
         done 2>/dev/null; true";
-    let output = fixture.script(&[], script);
+    let output = fixture.run_script(&[], script);
     let succeeded: Vec<&str> = output
         .lines()
         .filter(|line| *line != "made /sys/fs/cgroup" || !fixture.engine.is_reference())
         .collect();
     assert!(succeeded.is_empty(), "{succeeded:?}");
-    let mount_table = parse_mountinfo(&fixture.script(&[], "cat /proc/self/mountinfo"));
+    let mount_table = parse_mountinfo(&fixture.run_script(&[], "cat /proc/self/mountinfo"));
     for (mount_point, (options, kind, _)) in mount_table {
         if kind.starts_with("cgroup") {
             assert!(options.starts_with("ro,"), "{mount_point}: {options}");
@@ -146,7 +151,7 @@ fn no_control_group_can_be_changed_from_inside() {
 #[test]
 fn container_has_exactly_the_expected_mounts() {
     let fixture = Fixture::new();
-    let mount_table = parse_mountinfo(&fixture.script(&[], "cat /proc/self/mountinfo"));
+    let mount_table = parse_mountinfo(&fixture.run_script(&[], "cat /proc/self/mountinfo"));
     let expected: &[(&str, &str, &[&str], &[&str])] = &[
         ("/", "overlay", &["rw", "relatime"], &[]),
         ("/proc", "proc", &["rw", "nosuid", "nodev", "noexec"], &[]),
@@ -192,14 +197,14 @@ fn container_has_exactly_the_expected_mounts() {
     let others: Vec<&String> = mount_table.keys().filter(|mount_point| !known(mount_point)).collect();
     assert!(others.is_empty(), "{others:?}");
     // No mount has shared propagation back to the host.
-    let shared = fixture.script(&[], "grep -c shared: /proc/self/mountinfo; true");
+    let shared = fixture.run_script(&[], "grep -c shared: /proc/self/mountinfo; true");
     assert_eq!(shared, "0");
     fixture.finish();
 }
 
 /// Lists everything in `/dev` with its type, mode, owner, and device numbers or link target.
 fn devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
-    let output = fixture.script(flags, "ls -ln /dev").replace('\r', "");
+    let output = fixture.run_script(flags, "ls -ln /dev").replace('\r', "");
     let mut entries: Vec<String> = output
         .lines()
         .filter(|line| !line.starts_with("total"))
@@ -276,13 +281,13 @@ fn device_access_is_filtered_by_major_and_minor() {
         let script = format!(
             "mknod /n {kind} {major} {minor} && echo made; (head -c 1 /n > /dev/null) 2>&1 | grep -q 'not permitted' && echo refused; true"
         );
-        let output = fixture.script(&[], &script);
+        let output = fixture.run_script(&[], &script);
         assert_eq!(output, "made\nrefused", "{kind} {major}:{minor}");
     }
     // Nodes for the default devices can be created and opened.
     for (minor, name) in [(3, "null"), (5, "zero"), (8, "random"), (9, "urandom")] {
         let script = format!("mknod /n c 1 {minor} && head -c 0 /n && echo opened");
-        assert_eq!(fixture.script(&[], &script), "opened", "{name}");
+        assert_eq!(fixture.run_script(&[], &script), "opened", "{name}");
     }
     fixture.finish();
 }
@@ -292,21 +297,21 @@ fn ipv6_router_advertisements_are_ignored() {
     let fixture = Fixture::new();
     if !Path::new("/proc/sys/net/ipv6").exists() {
         // Without IPv6 in the kernel there are no router advertisements.
-        let output = fixture.script(&[], "ls /proc/sys/net");
+        let output = fixture.run_script(&[], "ls /proc/sys/net");
         assert!(!output.contains("ipv6"), "{output}");
         return fixture.finish();
     }
     let settings = "/proc/sys/net/ipv6/conf/eth0";
-    let off = fixture.script(&[], &format!("cat {settings}/disable_ipv6"));
+    let off = fixture.run_script(&[], &format!("cat {settings}/disable_ipv6"));
     assert_eq!(off, "1", "IPv6 is disabled on an IPv4-only network");
     if !fixture
         .engine
-        .differs("dockerd keeps the kernel default, which accepts router advertisements")
+        .skip_if_reference_differs("dockerd keeps the kernel default, which accepts router advertisements")
     {
         let docker = &fixture.docker;
         docker.ok(&["network", "create", "--ipv6", "--subnet", "fd00:b0a7::/64", "six"]);
         let script = format!("cat {settings}/disable_ipv6 {settings}/accept_ra");
-        assert_eq!(fixture.script(&["--network", "six"], &script), "0\n0");
+        assert_eq!(fixture.run_script(&["--network", "six"], &script), "0\n0");
         docker.ok(&["network", "rm", "six"]);
     }
     fixture.finish();

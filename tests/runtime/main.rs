@@ -32,7 +32,7 @@ fn berth() -> Berth {
 
 /// The path of the probe program that runs inside containers. It is compiled once, statically, so that it
 /// needs no libraries from the image.
-fn probe() -> &'static Path {
+fn probe_program_path() -> &'static Path {
     static PROBE_PATH: OnceLock<PathBuf> = OnceLock::new();
     PROBE_PATH.get_or_init(|| {
         let mut hasher = DefaultHasher::new();
@@ -84,7 +84,7 @@ impl Fixture {
         Self {
             engine,
             docker,
-            probe_mount: format!("{}:/probe:ro", probe().display()),
+            probe_mount: format!("{}:/probe:ro", probe_program_path().display()),
             scratch,
         }
     }
@@ -96,7 +96,7 @@ impl Fixture {
     }
 
     /// Runs a shell script in a new container and returns its stdout.
-    fn script(&self, flags: &[&str], script: &str) -> String {
+    fn run_script(&self, flags: &[&str], script: &str) -> String {
         self.run_in_container(flags, &["sh", "-c", script])
     }
 

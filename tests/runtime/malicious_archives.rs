@@ -21,7 +21,7 @@ const DIRECTORY: u8 = b'5';
 const PAX: u8 = b'x';
 
 /// Builds a tar archive from the entries without validating or sanitizing them.
-fn archive(entries: &[Entry<'_>]) -> Vec<u8> {
+fn build_raw_tar(entries: &[Entry<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content, mode) in entries {
         let mut header = [0_u8; 512];
@@ -114,11 +114,11 @@ fn path_traversal_cases(outside: &str) -> Vec<MaliciousArchive> {
     let traversal = format!("../../../../../../../../../..{outside}/climbed");
     let absolute = format!("{outside}/absolute");
     vec![
-        ("traversal", archive(&[(FILE, &traversal, "x", 0o644)])),
-        ("absolute", archive(&[(FILE, &absolute, "x", 0o644)])),
+        ("traversal", build_raw_tar(&[(FILE, &traversal, "x", 0o644)])),
+        ("absolute", build_raw_tar(&[(FILE, &absolute, "x", 0o644)])),
         (
             "traversal in the middle",
-            archive(&[(FILE, "a/../../../../b", "x", 0o644)]),
+            build_raw_tar(&[(FILE, "a/../../../../b", "x", 0o644)]),
         ),
     ]
 }
@@ -132,11 +132,11 @@ fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
     vec![
         (
             "through an absolute symlink",
-            archive(&[link, (FILE, through, "x", 0o644)]),
+            build_raw_tar(&[link, (FILE, through, "x", 0o644)]),
         ),
         (
             "through a symlink with traversal",
-            archive(&[
+            build_raw_tar(&[
                 (DIRECTORY, "d", "", 0o755),
                 (SYMLINK, "d/l", &traversal, 0o777),
                 (FILE, "d/l/through", "x", 0o644),
@@ -144,12 +144,15 @@ fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
         ),
         (
             "a directory over a link",
-            archive(&[link, (DIRECTORY, "l", "", 0o777), (FILE, through, "x", 0o644)]),
+            build_raw_tar(&[link, (DIRECTORY, "l", "", 0o777), (FILE, through, "x", 0o644)]),
         ),
-        ("a mode through a link", archive(&[link, (DIRECTORY, "l/", "", 0o7777)])),
+        (
+            "a mode through a link",
+            build_raw_tar(&[link, (DIRECTORY, "l/", "", 0o7777)]),
+        ),
         (
             "a file over a link",
-            archive(&[(SYMLINK, "l", &secret, 0o777), (FILE, "l", "changed", 0o666)]),
+            build_raw_tar(&[(SYMLINK, "l", &secret, 0o777), (FILE, "l", "changed", 0o666)]),
         ),
     ]
 }
@@ -160,15 +163,15 @@ fn hard_link_cases(outside: &str) -> Vec<MaliciousArchive> {
     vec![
         (
             "a hard link out",
-            archive(&[(HARD_LINK, "h", &secret, 0o644), (FILE, "h", "changed", 0o666)]),
+            build_raw_tar(&[(HARD_LINK, "h", &secret, 0o644), (FILE, "h", "changed", 0o666)]),
         ),
         (
             "a hard link with traversal",
-            archive(&[(HARD_LINK, "h", &traversal, 0o644)]),
+            build_raw_tar(&[(HARD_LINK, "h", &traversal, 0o644)]),
         ),
         (
             "a hard link through a link",
-            archive(&[(SYMLINK, "l", outside, 0o777), (HARD_LINK, "h", "l/secret", 0o644)]),
+            build_raw_tar(&[(SYMLINK, "l", outside, 0o777), (HARD_LINK, "h", "l/secret", 0o644)]),
         ),
     ]
 }
@@ -180,7 +183,7 @@ fn pax_header_cases(outside: &str) -> Vec<MaliciousArchive> {
     let (size, negative) = (pax_record("size", "512"), pax_record("size", "-1"));
     let huge = pax_record("size", "99999999999999999999");
     let hidden = "A".repeat(512);
-    let with_pax = |text: &str, entry: Entry<'_>| archive(&[(PAX, "p", text, 0o644), entry]);
+    let with_pax = |text: &str, entry: Entry<'_>| build_raw_tar(&[(PAX, "p", text, 0o644), entry]);
     let file = (FILE, "f", "x", 0o644);
     vec![
         ("a long name with traversal", with_pax(&path, file)),
@@ -192,7 +195,7 @@ fn pax_header_cases(outside: &str) -> Vec<MaliciousArchive> {
 }
 
 fn whiteout_cases() -> Vec<MaliciousArchive> {
-    let with_file = |name: &str| archive(&[(FILE, name, "", 0o644)]);
+    let with_file = |name: &str| build_raw_tar(&[(FILE, name, "", 0o644)]);
     vec![
         ("a whiteout of everything", with_file(".wh..")),
         ("a whiteout of the parent", with_file(".wh...")),
@@ -268,7 +271,7 @@ fn no_copied_archive_reaches_the_host() {
 fn device_nodes_in_an_image_cannot_be_opened() {
     let fixture = Fixture::new();
     let busybox = fs::read("/bin/busybox").unwrap();
-    let mut bytes = archive(&[
+    let mut bytes = build_raw_tar(&[
         (BLOCK_DEVICE, "disk", "", 0o666),
         (CHAR_DEVICE, "memory", "", 0o666),
         (DIRECTORY, "dev", "", 0o755),
@@ -278,7 +281,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
     ]);
     bytes.truncate(bytes.len() - 1024);
     // `archive` only takes text content, so build just the header and append the binary data.
-    let mut header = archive(&[(FILE, "bin/busybox", "", 0o755)]);
+    let mut header = build_raw_tar(&[(FILE, "bin/busybox", "", 0o755)]);
     header.truncate(512);
     header[124..136].copy_from_slice(format!("{:011o}\0", busybox.len()).as_bytes());
     header[148..156].copy_from_slice(b"        ");
@@ -300,7 +303,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
 #[test]
 fn corrupt_archives_are_rejected() {
     let fixture = Fixture::new();
-    let valid = archive(&[(FILE, "f", &"x".repeat(2000), 0o644)]);
+    let valid = build_raw_tar(&[(FILE, "f", &"x".repeat(2000), 0o644)]);
     let mut bad_checksum = valid.clone();
     bad_checksum[150] ^= 1;
     let noise: Vec<u8> = (0..4096_u32)

@@ -59,7 +59,14 @@ fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: 
 }
 
 /// Runs `runtimetest` in a container with these flags and asserts that all its checks pass.
-fn check(fixture: &Fixture, program: &str, flags: &[&str], process: &Value, root: &Value, linux: &Value) {
+fn assert_runtimetest_passes(
+    fixture: &Fixture,
+    program: &str,
+    flags: &[&str],
+    process: &Value,
+    root: &Value,
+    linux: &Value,
+) {
     let dir = fixture.scratch.join("oci");
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::copy(program, dir.join("runtimetest")).unwrap();
@@ -113,7 +120,7 @@ fn containers_pass_oci_runtimetest() {
         "capabilities": capabilities(&DEFAULT_CAPABILITIES, &DEFAULT_CAPABILITIES),
         "oomScoreAdj": 0,
     });
-    check(&fixture, &program, &[], &process, &writable, &json!({}));
+    assert_runtimetest_passes(&fixture, &program, &[], &process, &writable, &json!({}));
     // Go programs raise their soft `nofile` limit to the hard limit, so use the same value for both.
     let flags = [
         "--read-only",
@@ -161,6 +168,6 @@ fn containers_pass_oci_runtimetest() {
         "devices": [{"path": "/dev/other", "type": "c", "major": 1, "minor": 3}],
     });
     let root = json!({"path": "rootfs", "readonly": true});
-    check(&fixture, &program, &flags, &process, &root, &linux);
+    assert_runtimetest_passes(&fixture, &program, &flags, &process, &root, &linux);
     fixture.finish();
 }

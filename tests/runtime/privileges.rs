@@ -45,7 +45,7 @@ fn capability_sets_are_exact() {
     let fixture = Fixture::new();
     for (flags, expected) in CAPABILITY_CASES {
         // Also check a child process, which must have the same sets after `exec`.
-        let status = fixture.script(flags, "cat /proc/$$/status; cat /proc/self/status");
+        let status = fixture.run_script(flags, "cat /proc/$$/status; cat /proc/self/status");
         let status = status.replace('\r', "");
         let second = status.rfind("Name:").unwrap();
         assert_eq!(capability_sets(&status), *expected, "{flags:?}");
@@ -89,7 +89,7 @@ fn supplementary_groups_come_only_from_the_container() {
         (&["-u", "1234"], "0 "),
         (&["-u", "app", "--group-add", "77"], "77 1000 2000 "),
     ] {
-        let line = fixture.script(flags, "grep Groups: /proc/self/status");
+        let line = fixture.run_script(flags, "grep Groups: /proc/self/status");
         let mut groups: Vec<u32> = line
             .trim_start_matches("Groups:")
             .split_whitespace()
@@ -118,7 +118,7 @@ fn only_stdio_descriptors_are_inherited() {
         assert_eq!(fixture.run_in_container(flags, &probe), "", "{flags:?}");
     }
     // Control case: the probe does detect an extra file descriptor.
-    let open = fixture.script(&[], "exec 7< /etc/passwd; exec /probe descriptors");
+    let open = fixture.run_script(&[], "exec 7< /etc/passwd; exec /probe descriptors");
     assert_eq!(open, "own descriptor 7 is /etc/passwd");
     let run = [
         "run",
@@ -172,7 +172,10 @@ fn each_container_has_its_own_session_keyring() {
         // The keyring's name contains the container ID, so that it can be identified on the host.
         assert!(output.contains(&id), "{id}: {output}");
         let again = docker.ok(&[&["exec", name], &KEYRING_COMMAND[..]].concat());
-        if !fixture.engine.differs("runc creates a new keyring for each exec") {
+        if !fixture
+            .engine
+            .skip_if_reference_differs("runc creates a new keyring for each exec")
+        {
             assert_eq!(serial(&output), serial(&again), "an exec joins the container's keyring");
         }
         keyrings.push(serial(&output));

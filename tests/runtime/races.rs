@@ -5,7 +5,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::{rounds, until};
+use berth_harness::{short_or_full, until};
 
 use crate::{Fixture, TIMEOUT, skip_on_reference};
 
@@ -16,7 +16,7 @@ const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 /// Whether to continue a race. A short run stops before the full duration only after enough attempts.
 fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
     let time = if has_enough_attempts {
-        rounds(RACE_DURATION, FULL_RACE_DURATION)
+        short_or_full(RACE_DURATION, FULL_RACE_DURATION)
     } else {
         FULL_RACE_DURATION
     };
@@ -165,7 +165,7 @@ fn processes_entering_a_container_leak_nothing() {
         if can_ptrace
             && fixture
                 .engine
-                .differs("runc has more files open while entering a container")
+                .skip_if_reference_differs("runc has more files open while entering a container")
         {
             continue;
         }
@@ -180,7 +180,7 @@ fn processes_entering_a_container_leak_nothing() {
             ],
         ];
         fixture.docker.ok(&line.concat());
-        for _ in 0..rounds(5, 15) {
+        for _ in 0..short_or_full(5, 15) {
             for exec in [&["exec"][..], &["exec", "-u", "0", "-w", "/tmp"]] {
                 let line = [exec, &["box", "true"]].concat();
                 assert_eq!(fixture.docker.run(&line).code, 0);
@@ -230,7 +230,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
     fixture.docker.ok(&args);
     let secret = format!("SECRET={SECRET}");
     let exec_variants = [&["exec"][..], &["exec", "-u", "app"], &["exec", "-t", "-w", "/tmp"]];
-    for exec_args in exec_variants.into_iter().cycle().take(rounds(12, 30)) {
+    for exec_args in exec_variants.into_iter().cycle().take(short_or_full(12, 30)) {
         let args = [exec_args, &["box", "true"]].concat();
         assert_eq!(fixture.docker.run(&args).code, 0, "{args:?}");
         fixture.docker.ok(&["exec", "-e", &secret, "other", "true"]);
@@ -246,7 +246,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
         "-w",
         "/mark",
     ];
-    for _ in 0..rounds(3, 8) {
+    for _ in 0..short_or_full(3, 8) {
         let score = fixture
             .docker
             .ok(&[&line[..], sharing, &["app", "cat", "/proc/self/oom_score_adj"]].concat());
@@ -304,7 +304,7 @@ fn ptrace_of_entering_processes_leaks_nothing() {
     let fixture = Fixture::new();
     if fixture
         .engine
-        .differs("runc has more privileges while entering a container")
+        .skip_if_reference_differs("runc has more privileges while entering a container")
     {
         return fixture.finish();
     }
@@ -320,7 +320,7 @@ fn ptrace_of_entering_processes_leaks_nothing() {
 #[test]
 fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     let fixture = Fixture::new();
-    if fixture.engine.differs("runc has no keeper") {
+    if fixture.engine.skip_if_reference_differs("runc has no keeper") {
         return fixture.finish();
     }
     // A host process that the forged report tries to pass off to the keeper as a container process.
@@ -434,7 +434,7 @@ fn the_runtime_runs_from_a_sealed_copy() {
 #[test]
 fn container_has_a_private_devpts() {
     let fixture = Fixture::new();
-    let output = fixture.script(&["-t"], "ls -l /proc/self/fd/0; ls /dev/pts; cat /proc/self/stat");
+    let output = fixture.run_script(&["-t"], "ls -l /proc/self/fd/0; ls /dev/pts; cat /proc/self/stat");
     assert!(
         output.contains("/dev/pts/0") || output.contains("/dev/console"),
         "{output}"
@@ -451,7 +451,7 @@ fn container_has_a_private_devpts() {
         let state = fixture.docker.run(&["inspect", "-f", "{{.State.Running}}", "other"]);
         (state.stdout == "true\n").then_some(())
     });
-    let listed = fixture.script(&["-t"], "ls /dev/pts").replace('\r', "");
+    let listed = fixture.run_script(&["-t"], "ls /dev/pts").replace('\r', "");
     assert_eq!(listed.split_whitespace().collect::<Vec<_>>(), ["0", "ptmx"]);
     fixture.docker.ok(&["rm", "-f", "other"]);
     other.wait().unwrap();
@@ -505,7 +505,7 @@ fn cpu_ticks(pid: u32) -> u64 {
 #[test]
 fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
     let fixture = Fixture::new();
-    if fixture.engine.differs("runc has no keeper") {
+    if fixture.engine.skip_if_reference_differs("runc has no keeper") {
         return fixture.finish();
     }
     start_ptrace_container(&fixture, &["/probe", "keep", "sleep"]);

@@ -164,9 +164,9 @@ fn assert_results<'a>(
 
 /// Cases to ignore on the reference daemon, because dockerd 20.10 does not block them in the same way.
 fn ignored_on_reference(fixture: &Fixture) -> &'static [&'static str] {
-    let differs = fixture
-        .engine
-        .differs("dockerd 20.10 allows io_uring and vsock, and Debian's returns EPERM where newer ones return ENOSYS");
+    let differs = fixture.engine.skip_if_reference_differs(
+        "dockerd 20.10 allows io_uring and vsock, and Debian's returns EPERM where newer ones return ENOSYS",
+    );
     if differs {
         &[
             "io_uring_setup",

@@ -2,11 +2,11 @@
 
 use berth_harness::{DockerCli, until};
 
-use crate::{TIMEOUT, cluster, cluster_socket, expect_why, run_sleeper, running_on, shell};
+use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, run_sleeper, running_on, shell};
 
 /// Runs containers on the last of `count` hosts without pinning them, by pausing the other hosts. A soft
 /// constraint would skip a slow host.
-fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
+fn run_on_last_host(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
     let set_others = |availability: &str| {
         for host_index in 0..count - 1 {
             docker.ok(&[
@@ -30,13 +30,13 @@ fn run_on_last(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
 fn a_command_fails_unless_the_store_has_recorded_it() {
     let hosts = cluster(3);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(
+    run_on_last_host(
         &docker,
         3,
         &["removed", "stopped", "killed", "started", "updated", "renamed"],
         "--stop-signal KILL",
     );
-    expect_why(&hosts, 0, "renamed", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "renamed", "keeps its image ready");
     docker.ok(&["stop", "started"]);
     hosts.docker(2)[0].ok(&["network", "create", "back"]);
     // host2's engine stays reachable, but its status reports cannot reach a store quorum.
@@ -86,9 +86,9 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
     // The container ignores SIGTERM, so stopping it on the old host takes a long time.
-    run_on_last(&docker, 2, &["web"], "--stop-timeout 600");
+    run_on_last_host(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    expect_why(&hosts, 0, "web", "which was drained");
+    expect_berth_why_contains(&hosts, 0, "web", "which was drained");
     docker.run(&["rm", "web"]).assert_fails("rm -f");
     docker.ok(&["rm", "-f", "web"]);
     run_sleeper(&docker, "web", "-l successor").ok();
@@ -101,9 +101,9 @@ fn a_container_that_is_removed_during_a_drain_stays_removed() {
 fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(&docker, 2, &["web"], "--stop-timeout 2");
+    run_on_last_host(&docker, 2, &["web"], "--stop-timeout 2");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    expect_why(&hosts, 0, "web", "which was drained");
+    expect_berth_why_contains(&hosts, 0, "web", "which was drained");
     docker.ok(&["stop", "-t", "0", "web"]);
     assert_eq!(
         docker.ok(&["inspect", "-f", "{{.Node.Name}} {{.State.Status}}", "web"]),
@@ -116,8 +116,8 @@ fn a_container_that_no_host_can_create_is_listed_and_removed() {
     let mut hosts = cluster(2);
     let docker = cluster_socket(&hosts, 1);
     docker.ok(&["network", "create", "back"]);
-    run_on_last(&docker, 2, &["web"], "--stop-signal KILL --network back");
-    crate::expect_why(&hosts, 0, "web", "keeps its image ready");
+    run_on_last_host(&docker, 2, &["web"], "--stop-signal KILL --network back");
+    crate::expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.docker(0)[0].ok(&["network", "create", "back"]);
     hosts.power_off(1);
     let docker = cluster_socket(&hosts, 0);
@@ -130,19 +130,19 @@ fn a_container_that_no_host_can_create_is_listed_and_removed() {
 fn stop_cancels_start_retries_after_failover() {
     let mut hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
-    run_on_last(&docker, 2, &["client"], "--stop-signal KILL --link web");
-    expect_why(&hosts, 0, "client", "keeps its image ready");
+    run_on_last_host(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
+    run_on_last_host(&docker, 2, &["client"], "--stop-signal KILL --link web");
+    expect_berth_why_contains(&hosts, 0, "client", "keeps its image ready");
     let port_holder = hosts
         .lan
         .on_host(0, || std::net::TcpListener::bind("0.0.0.0:8000").unwrap());
     hosts.power_off(1);
-    expect_why(&hosts, 0, "web", "tries again");
+    expect_berth_why_contains(&hosts, 0, "web", "tries again");
     for name in ["client", "web"] {
         docker.ok(&["stop", name]);
     }
     drop(port_holder);
-    expect_why(&hosts, 0, "web", "only running containers");
+    expect_berth_why_contains(&hosts, 0, "web", "only running containers");
     assert!(!hosts.berth(0, &["why", "web"]).stdout.contains("tries again"));
     assert!(running_on(&hosts, 0).is_empty());
     docker.ok(&["start", "web"]);
@@ -172,7 +172,7 @@ fn host_restart_does_not_undo_a_stop() {
     until("the container named other to start", TIMEOUT, || {
         running_on(&hosts, 1).pop()
     });
-    expect_why(&hosts, 0, "waiting", "only running containers");
+    expect_berth_why_contains(&hosts, 0, "waiting", "only running containers");
     assert_eq!(running_on(&hosts, 1), ["other"]);
 }
 
@@ -181,9 +181,9 @@ fn prune_skips_a_container_stopped_by_a_drain() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
-    run_on_last(&docker, 2, &["web"], "--network back --stop-signal KILL");
+    run_on_last_host(&docker, 2, &["web"], "--network back --stop-signal KILL");
     // `db` ignores SIGTERM, which delays the move.
-    run_on_last(&docker, 2, &["db"], "--network back --stop-timeout 600");
+    run_on_last_host(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     until("web to stop", TIMEOUT, || {
         (running_on(&hosts, 1) == ["db"]).then_some(())
@@ -242,7 +242,7 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
     until("web to start", TIMEOUT, || {
         (running_on(&hosts, 1) == ["web"]).then_some(())
     });
-    expect_why(&hosts, 0, "job", "only running containers");
+    expect_berth_why_contains(&hosts, 0, "job", "only running containers");
     assert_eq!(hosts.docker(1)[0].ok(&["logs", "job"]), "first\nagain");
 }
 
@@ -252,7 +252,7 @@ fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
     let docker = cluster_socket(&hosts, 0);
     // The constraint prevents a failover, after which `rm -v` would remove the new host's volume instead.
     let flags = "-v /data --stop-timeout 0 -e constraint:node==host1";
-    run_on_last(&docker, 2, &["with", "without"], flags);
+    run_on_last_host(&docker, 2, &["with", "without"], flags);
     let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
     hosts.power_off(1);
     crate::expect_lost(&hosts, 0, 1);
@@ -271,8 +271,8 @@ fn network_removed_after_failover_does_not_return_with_the_old_host() {
     let mut hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
     docker.ok(&["network", "create", "back"]);
-    run_on_last(&docker, 2, &["web"], "--restart always --network back");
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    run_on_last_host(&docker, 2, &["web"], "--restart always --network back");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
     until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())
@@ -294,7 +294,7 @@ fn network_removed_after_failover_does_not_return_with_the_old_host() {
 fn ps_reflects_commands_completed_just_before_host_loss() {
     let mut hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(&docker, 2, &["before", "gone"], "-v data:/data");
+    run_on_last_host(&docker, 2, &["before", "gone"], "-v data:/data");
     docker.ok(&["rename", "before", "after"]);
     docker.ok(&["rm", "-f", "gone"]);
     hosts.process(1).kill();
@@ -314,9 +314,9 @@ fn store_tracks_a_container_in_restart_backoff() {
         let state = docker.ok(&["inspect", "-f", "{{.State.Status}} {{ge .RestartCount 5}}", "loop"]);
         (state == "restarting true").then_some(())
     });
-    expect_why(&hosts, 0, "loop", "if its host is lost, it moves");
+    expect_berth_why_contains(&hosts, 0, "loop", "if its host is lost, it moves");
     docker.ok(&["kill", "loop"]);
-    expect_why(&hosts, 0, "loop", "only running containers");
+    expect_berth_why_contains(&hosts, 0, "loop", "only running containers");
 }
 
 #[test]
@@ -372,9 +372,9 @@ fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
 fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
     let hosts = cluster(3);
     let docker = cluster_socket(&hosts, 0);
-    run_on_last(&docker, 3, &["web"], "--stop-signal KILL");
+    run_on_last_host(&docker, 3, &["web"], "--stop-signal KILL");
     docker.ok(&["node", "update", "--availability", "pause", "host1"]);
-    expect_why(&hosts, 1, "web", "host2");
+    expect_berth_why_contains(&hosts, 1, "web", "host2");
     shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     crate::put(&hosts, 0, "majority", "yes");
     hosts.berth(0, &["drain", "host2"]).ok();

@@ -3,7 +3,8 @@
 use berth_harness::{Hosts, need_root, until};
 
 use crate::{
-    TIMEOUT, berth, cluster_socket, expect_why, host_list, host_of, registered_addresses, run_sleeper, running_on,
+    TIMEOUT, berth, cluster_socket, expect_berth_why_contains, host_list, host_of, registered_addresses, run_sleeper,
+    running_on,
 };
 
 /// moby/moby#24103: new or returning hosts stayed empty, so users scripted service restarts.
@@ -35,7 +36,7 @@ fn a_drained_host_is_emptied_and_a_rebalance_fills_it() {
     until("web's address", TIMEOUT, || {
         (registered_addresses(&hosts, 1, "web") == ["192.0.2.1:8080"]).then_some(())
     });
-    expect_why(&hosts, 1, "web", "moved from host1, which was drained");
+    expect_berth_why_contains(&hosts, 1, "web", "moved from host1, which was drained");
     assert!(hosts.berth(0, &["hosts"]).ok().contains("drained"));
     docker.ok(&["stop", "db"]);
     hosts.berth(0, &["drain", "host1"]).ok();
@@ -96,7 +97,7 @@ fn a_change_of_labels_does_not_repeat_a_drain() {
     docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
     hosts.berth(0, &["hosts", "label", "host1", "row=2"]).ok();
     // `berth why` only shows reasons that the scheduler wrote after the latest change.
-    expect_why(&hosts, 0, "web", "it was started after the drain");
+    expect_berth_why_contains(&hosts, 0, "web", "it was started after the drain");
     assert_eq!(running_on(&hosts, 1), ["web"]);
     hosts.berth(0, &["drain", "host1"]).ok();
     assert_eq!(running_on(&hosts, 0), ["web"]);

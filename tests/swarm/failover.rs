@@ -3,11 +3,11 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use berth_harness::{DockerCli, Hosts, need_root, rounds, run, until};
+use berth_harness::{DockerCli, Hosts, need_root, run, short_or_full, until};
 
 use crate::{
-    TIMEOUT, berth, cluster_socket, expect_listed, expect_voters, expect_why, host_of, registered_addresses,
-    run_sleeper, running_on,
+    TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_listed, expect_voters, host_of,
+    registered_addresses, run_sleeper, running_on,
 };
 
 /// Starts three hosts and pauses all but `first`, so that containers are placed there until [`activate_all`].
@@ -41,7 +41,7 @@ fn expect_standby(hosts: &Hosts, name: &str) {
         docker.ok(&["inspect", "-f", "{{.Image}}", name]),
         host_of(&docker, name),
     );
-    expect_why(hosts, 0, name, "keeps its image ready");
+    expect_berth_why_contains(hosts, 0, name, "keeps its image ready");
     until(&format!("the image of {name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
             *host_index != current_host && hosts.docker(*host_index)[0].run(&["image", "inspect", &image]).code == 0
@@ -54,7 +54,7 @@ fn started_at(docker: &DockerCli, name: &str) -> String {
 }
 
 /// Waits until a container runs on a host other than `lost`, which is not queried.
-fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
+fn expect_running_on_another_host(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     until(&format!("{name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
             *host_index != lost && running_on(hosts, *host_index).iter().any(|running| running == name)
@@ -63,7 +63,7 @@ fn expect_elsewhere(hosts: &Hosts, lost: u8, name: &str) -> u8 {
 }
 
 /// Runs a group of three containers that fails over together, and four containers that do not fail over.
-fn run_others(docker: &DockerCli) {
+fn run_failover_test_containers(docker: &DockerCli) {
     docker.ok(&["network", "create", "shop"]);
     run_sleeper(docker, "front", "--restart unless-stopped --network shop").ok();
     run_sleeper(
@@ -95,14 +95,14 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     docker.ok(&["update", "--restart", "always", "--pids-limit", "77", "web"]);
     let assigned_port = |docker: &DockerCli| docker.ok(&["port", "web", "81"]).lines().next().unwrap().to_owned();
     let port = assigned_port(&docker);
-    run_others(&docker);
+    run_failover_test_containers(&docker);
     activate_all(&hosts);
     expect_standby(&hosts, "web");
     expect_standby(&hosts, "back");
     hosts.power_off(0);
 
     let docker = cluster_socket(&hosts, 1);
-    let host_index = expect_elsewhere(&hosts, 0, "web");
+    let host_index = expect_running_on_another_host(&hosts, 0, "web");
     let inspected = docker.ok(&[
         "inspect",
         "-f",
@@ -117,10 +117,10 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
         assert!(!addresses.contains(&"192.0.2.1:8080".to_owned()), "{addresses:?}");
         addresses.contains(&address).then_some(())
     });
-    let group = ["front", "side", "back"].map(|name| expect_elsewhere(&hosts, 0, name));
+    let group = ["front", "side", "back"].map(|name| expect_running_on_another_host(&hosts, 0, name));
     assert_eq!(group, [group[0]; 3]);
     docker.ok(&["exec", "side", "ping", "-c", "1", "api"]);
-    expect_why(&hosts, 1, "db", "it waits for host host0: volume data");
+    expect_berth_why_contains(&hosts, 1, "db", "it waits for host host0: volume data");
     let text = [
         "; waits for host host0: volume data)",
         ": reschedule:no)",
@@ -185,8 +185,8 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
     let refused = run_sleeper(&minority, "new", "");
     assert!(refused.stderr.contains("it needs host1 or host2 back"), "{refused:?}");
     run_sleeper(&majority, "meanwhile", "").ok();
-    let host_index = expect_elsewhere(&hosts, 0, "web");
-    expect_why(
+    let host_index = expect_running_on_another_host(&hosts, 0, "web");
+    expect_berth_why_contains(
         &hosts,
         1,
         "stuck",
@@ -220,7 +220,7 @@ fn drain_does_not_report_a_partitioned_host_as_empty() {
     activate_all(&hosts);
     expect_standby(&hosts, "web");
     hosts.lan.isolate(2);
-    expect_elsewhere(&hosts, 2, "web");
+    expect_running_on_another_host(&hosts, 2, "web");
     let drained = hosts.berth(0, &["drain", "host2"]);
     drained.assert_fails("may still run containers");
     assert_eq!(running_on(&hosts, 2), ["web"]);
@@ -253,7 +253,7 @@ fn store_restore_and_upgrade_stop_no_containers() {
     run_sleeper(&docker, "young", "--restart always -p 8080:80").ok();
     let before = ["old", "young"].map(|name| started_at(&docker, name));
     restart_with("backup", "data/store");
-    expect_why(&hosts, 0, "young", "its host had it when the store did not");
+    expect_berth_why_contains(&hosts, 0, "young", "its host had it when the store did not");
     until("young's address", TIMEOUT, || {
         (registered_addresses(&hosts, 0, "young") == ["192.0.2.1:8080"]).then_some(())
     });
@@ -269,7 +269,7 @@ fn failover_completes_within_seconds() {
     run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always -p 8080:80").ok();
     activate_all(&hosts);
     let (mut host_index, mut times) = (0, Vec::new());
-    for _ in 0..rounds(1, 50) {
+    for _ in 0..short_or_full(1, 50) {
         expect_standby(&hosts, "web");
         let (lost, started) = (host_index, Instant::now());
         hosts.power_off(lost);
@@ -290,6 +290,6 @@ fn failover_completes_within_seconds() {
     let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
     println!("{} losses: median {median:?}, worst {worst:?}", times.len());
     // Apply the strict limits only in a full run: one sample taken alongside other tests gives no meaningful median.
-    let limits = rounds((TIMEOUT, TIMEOUT), (Duration::from_secs(10), Duration::from_secs(15)));
+    let limits = short_or_full((TIMEOUT, TIMEOUT), (Duration::from_secs(10), Duration::from_secs(15)));
     assert!(median <= limits.0 && worst <= limits.1, "{times:?}");
 }

@@ -8,8 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::{
-    TIMEOUT, berth_on_cluster_socket, cluster, cluster_socket, expect_why, host_of, run_sleeper, running_on,
-    schedule_only_on,
+    TIMEOUT, berth_on_cluster_socket, cluster, cluster_socket, expect_berth_why_contains, host_of, run_sleeper,
+    running_on, schedule_only_on,
 };
 
 fn compose_up(hosts: &Hosts, host_index: u8, file: &str) {
@@ -95,10 +95,10 @@ fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
     }
     let drained = std::thread::scope(|scope| {
         let drain = scope.spawn(|| hosts.berth(0, &["drain", "host1"]));
-        expect_why(&hosts, 0, "one", "is starting on host0");
+        expect_berth_why_contains(&hosts, 0, "one", "is starting on host0");
         assert_eq!(running_on(&hosts, 1), ["two"]);
         docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
-        expect_why(&hosts, 0, "two", "is starting on host0");
+        expect_berth_why_contains(&hosts, 0, "two", "is starting on host0");
         assert!(!drain.is_finished());
         docker.ok(&["exec", "two", "touch", "/tmp/ready"]);
         drain.join().unwrap()
@@ -154,7 +154,7 @@ services:
     healthcheck: {test: [CMD, wget, -qO-, "http://127.0.0.1/"], interval: 300ms, retries: 1000}
 "#;
     compose_up(&hosts, 1, file);
-    expect_why(&hosts, 0, "shop-web-1", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "shop-web-1", "keeps its image ready");
     hosts.power_off(1);
     let docker = cluster_socket(&hosts, 0);
     let log = until("the output of the new web", 2 * TIMEOUT, || {
@@ -192,7 +192,7 @@ fn moving_group_awaiting_health_check_is_listed_on_new_host_and_blocks_leave() {
     let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
     run_sleeper(&docker, "web", &format!("{service}=web {order}")).ok();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    expect_why(&hosts, 0, "web", "waits until its group has started on host0");
+    expect_berth_why_contains(&hosts, 0, "web", "waits until its group has started on host0");
     crate::expect_listed(
         &docker,
         &["--format", "{{.Names}} {{.Label \"berth.host\"}}"],
@@ -230,7 +230,7 @@ fn job_that_exited_while_berth_was_down_stays_on_its_drained_host() {
     kill(Pid::from_raw(pid.parse().unwrap()), Signal::SIGUSR1).unwrap();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     hosts.start_host(1, "host1");
-    expect_why(&hosts, 0, "job", "it stays: it does not run");
+    expect_berth_why_contains(&hosts, 0, "job", "it stays: it does not run");
     assert_eq!(docker.ok(&["logs", "job"]), "ready");
     assert_eq!(host_of(&docker, "job"), 1);
 }
@@ -244,7 +244,7 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
     target.ok(&["network", "create", "--subnet=10.8.0.0/24", "other"]);
     run_sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
     docker.ok(&["network", "connect", "front", "web"]);
-    expect_why(&hosts, 0, "web", "where the subnet of network back is free");
+    expect_berth_why_contains(&hosts, 0, "web", "where the subnet of network back is free");
     let drained = hosts.berth(0, &["drain", "host1"]);
     assert!(drained.code == 1 && drained.stdout.contains("overlap"), "{drained:?}");
     let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
@@ -260,7 +260,7 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
     target.ok(&["rm", "-f", "two"]);
     target.ok(&["network", "rm", "other", "third"]);
     target.ok(&["network", "create", "--subnet=10.9.0.0/24", "back"]);
-    expect_why(
+    expect_berth_why_contains(
         &hosts,
         0,
         "web",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{Hosts, need_root, run, until};
 use nix::sys::signal::Signal;
 
-use crate::{TIMEOUT, berth, expect_key, expect_voters, expect_why, host_list, put, timed};
+use crate::{TIMEOUT, berth, expect_berth_why_contains, expect_key, expect_voters, host_list, put, timed};
 
 /// moby/moby#24407 and classicswarm#1336: one unresponsive host must not block the whole cluster.
 #[test]
@@ -58,8 +58,8 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
             .then_some(())
     });
     assert!(list_containers(&hosts, 2).contains("web0 Unknown (host0 silent for "));
-    expect_why(&hosts, 1, "web0", "silent: host0");
-    expect_why(&hosts, 1, "web2", "it has no ports");
+    expect_berth_why_contains(&hosts, 1, "web0", "silent: host0");
+    expect_berth_why_contains(&hosts, 1, "web2", "it has no ports");
     hosts.start_host(0, "host0");
     expect_key(&hosts, 0, "after", "loss");
     until("host0's containers to be listed as up", TIMEOUT, || {

@@ -3,8 +3,8 @@
 use berth_harness::{Hosts, request_unix, until};
 
 use crate::{
-    TIMEOUT, cluster, cluster_socket, expect_key, expect_listed, expect_lost, expect_why, host_list, put, run_sleeper,
-    running_on, schedule_only_on, store_request,
+    TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_key, expect_listed, expect_lost, host_list,
+    put, run_sleeper, running_on, schedule_only_on, store_request,
 };
 
 fn join(hosts: &Hosts, host_index: u8, cluster: u8) {
@@ -27,7 +27,7 @@ fn unsynced_host_does_not_assume_it_is_the_last_host() {
     until("the three other hosts", TIMEOUT, || {
         (host_list(&hosts, 0).len() == 3).then_some(())
     });
-    expect_why(&hosts, 0, "web", "placed on host1");
+    expect_berth_why_contains(&hosts, 0, "web", "placed on host1");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_forced_leave_during_a_move_still_notifies_the_others() {
     let slow = "run -d --name slow --restart always --stop-timeout 5 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&slow.split(' ').collect::<Vec<_>>()));
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
-    expect_why(&hosts, 0, "slow", "placed on host0");
+    expect_berth_why_contains(&hosts, 0, "slow", "placed on host0");
     hosts.berth(1, &["leave", "--force"]).ok();
     until("one host with the container", TIMEOUT, || {
         (host_list(&hosts, 0).len() == 1 && running_on(&hosts, 0) == ["slow"]).then_some(())
@@ -157,7 +157,7 @@ fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
     // The container ignores SIGTERM, so its removal is still in progress during the leave.
     let run = "run -d --name web --restart always --stop-timeout 8 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&run.split(' ').collect::<Vec<_>>()));
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
     until("the fail-over", TIMEOUT, || running_on(&hosts, 0).pop());
     hosts.lan.heal();
@@ -175,7 +175,7 @@ fn a_running_host_that_is_removed_keeps_the_containers_that_cannot_move() {
         run_sleeper(&docker, "db", "--restart always -v data:/data").ok();
         run_sleeper(&docker, "web", "--restart always").ok();
     });
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.berth(0, &["hosts", "rm", "--force", "host3"]).ok();
     until("the fail-over of web", TIMEOUT, || {
         (docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.State}}"]) == "web running").then_some(())

@@ -94,7 +94,7 @@ fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
     sshd
 }
 
-fn expect_strict_checking(operator: &Operator<'_>, create: &str) {
+fn expect_strict_host_key_checking(operator: &Operator<'_>, create: &str) {
     let create = create.replace("-config config", "-config strict");
     let line =
         format!("{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box");
@@ -117,7 +117,7 @@ fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
 }
 
 /// docker/machine#1890: without a working key, `create` hung forever.
-fn expect_failures(operator: &Operator<'_>, create: &str) {
+fn expect_machine_create_errors(operator: &Operator<'_>, create: &str) {
     for (flags, expected_error, advice) in [
         (
             "--generic-ssh-key stranger",
@@ -165,7 +165,7 @@ fn expect_failures(operator: &Operator<'_>, create: &str) {
 }
 
 /// Checks the docker-machine subcommands against the machine `box`, which runs the container `db`.
-fn expect_commands(operator: &Operator<'_>) {
+fn check_machine_subcommands(operator: &Operator<'_>) {
     for (line, expected) in [
         ("berth machine ssh box rm /run/open/.bashrc", "Welcome"),
         (
@@ -234,12 +234,12 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
             data.display()
         ),
     );
-    expect_strict_checking(&operator, &create);
-    expect_failures(&operator, &create);
+    expect_strict_host_key_checking(&operator, &create);
+    expect_machine_create_errors(&operator, &create);
     let (time, ()) = timed(|| create_without_secrets_in_arguments(&operator, &create));
     println!("create took {time:?}");
     assert!(
-        time < berth_harness::rounds(COMMAND_TIMEOUT, Duration::from_secs(30)),
+        time < berth_harness::short_or_full(COMMAND_TIMEOUT, Duration::from_secs(30)),
         "{time:?}"
     );
     assert!(
@@ -251,7 +251,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     run_sleeper(&cluster_socket(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
     let started = "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
     let before = operator.shell(started).ok().to_owned();
-    expect_commands(&operator);
+    check_machine_subcommands(&operator);
     operator.shell("berth machine upgrade box").ok();
     assert_eq!(
         operator.shell(started).ok(),
@@ -265,7 +265,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     assert_eq!(fs::read_dir(operator.home.join(".berth/machines")).unwrap().count(), 0);
     drop(cleanup);
-    Leftovers::of(&[&cgroup]).expect_none();
+    Leftovers::find_by_names(&[&cgroup]).expect_none();
 }
 
 /// Checks stop and restart of the local machine `host1`, which runs the container `db` with a volume.
@@ -359,7 +359,7 @@ fn local_machines_form_a_cluster_on_one_host() {
         (docker.run(&["exec", "db", "true"]).code == 0).then_some(())
     });
     expect_stop_and_restart(&operator, &docker);
-    crate::expect_why(&hosts, 0, "web", "keeps its image ready");
+    crate::expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     operator.shell("berth machine rm -y host2").ok();
     until("web on another host", TIMEOUT, || {
         (docker.run(&["exec", "web", "true"]).code == 0).then_some(())

@@ -204,7 +204,7 @@ fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> Strin
 }
 
 /// Waits until the output of `berth why` for a container contains `expected`.
-fn expect_why(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
+fn expect_berth_why_contains(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
     until(&format!("{expected:?} in berth why {name}"), TIMEOUT, || {
         hosts
             .berth(host_index, &["why", name])

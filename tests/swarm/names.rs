@@ -2,7 +2,7 @@
 
 use berth_harness::{CommandOutput, DockerCli, Registry, Scratch, until};
 
-use crate::{TIMEOUT, cluster, cluster_socket, expect_lost, expect_why, host_of, run_sleeper};
+use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_lost, host_of, run_sleeper};
 
 fn run_with_data_volume(docker: &DockerCli, flags: &[&str], script: &str) -> CommandOutput {
     docker.run(
@@ -83,7 +83,7 @@ fn an_inherited_volume_keeps_its_container_on_its_host() {
     ]);
     run_sleeper(&docker, "web", "--restart always --volumes-from data").ok();
     docker.ok(&["rm", "data"]);
-    expect_why(&hosts, 0, "web", "it waits for that host: volume shop");
+    expect_berth_why_contains(&hosts, 0, "web", "it waits for that host: volume shop");
     assert_eq!(hosts.berth(0, &["drain", "host1"]).code, 1);
     assert_eq!(host_of(&docker, "web"), 1);
 }

@@ -4,8 +4,8 @@ use berth_harness::{Hosts, need_root, until};
 
 use crate::processes::{cgroups, kill_process, sleep_processes};
 use crate::{
-    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, expect_why, host_of, run_sleeper, running_on,
-    schedule_only_on, shell, store_request,
+    TIMEOUT, berth, cluster, cluster_socket, expect_berth_why_contains, expect_lost, expect_voters, host_of,
+    run_sleeper, running_on, schedule_only_on, shell, store_request,
 };
 
 #[test]
@@ -20,7 +20,7 @@ fn host_without_space_for_the_image_is_not_chosen_as_standby() {
     hosts.set_free_space(1, 900);
     let docker = cluster_socket(&hosts, 0);
     schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
-    expect_why(&hosts, 0, "web", "host2 keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "host2 keeps its image ready");
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn singleton_container_dies_with_its_keeper() {
     )
     .ok();
     let cgroups = cgroups(&hosts, 1);
-    let keeper = sleep_processes(&cgroups)[0].keeper().unwrap();
+    let keeper = sleep_processes(&cgroups)[0].keeper_pid().unwrap();
     hosts.process(0).kill();
     kill_process(keeper);
     until("the container to exit", TIMEOUT, || {
@@ -72,7 +72,7 @@ fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
         run_sleeper(&docker, "plain", "").ok();
         run_sleeper(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
     });
-    expect_why(&hosts, 0, "single", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "single", "keeps its image ready");
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     let expect = |hosts: &Hosts, names: &[&str]| {
         until(&format!("{names:?}"), TIMEOUT, || {
@@ -114,7 +114,7 @@ fn announced_shutdown_fails_over_without_the_upgrade_grace_period() {
         run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
     })
     .ok();
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     std::fs::write("/run/berth-shutdown", "").unwrap();
     assert!(hosts.process(1).stop().success());
     until("web on host0", TIMEOUT, || {
@@ -129,7 +129,7 @@ fn why_reports_that_failover_is_impossible_without_quorum() {
         run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
     })
     .ok();
-    expect_why(&hosts, 1, "web", "without it the store has no majority");
+    expect_berth_why_contains(&hosts, 1, "web", "without it the store has no majority");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
         run_sleeper(&docker, "web", "--restart always --network site")
     })
     .ok();
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
     until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["web"]).then_some(())

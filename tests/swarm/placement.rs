@@ -2,7 +2,10 @@
 
 use berth_harness::{CommandOutput, DockerCli, Hosts, need_root, until};
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_listed, expect_why, host_list, host_of, run_sleeper, running_on};
+use crate::{
+    TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_listed, host_list, host_of, run_sleeper,
+    running_on,
+};
 
 fn expect_rejected(output: &CommandOutput, expected: &str) {
     assert!(
@@ -45,7 +48,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
             info.contains("Strategy: spread") && info.contains("Labels: storage=ssd"),
             "{info}"
         );
-        expect_why(
+        expect_berth_why_contains(
             &hosts,
             1,
             "db",
@@ -68,7 +71,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
 fn expect_placement_errors(hosts: &Hosts, docker: &DockerCli) {
     let reason = "no host fits: storage==tape: not host0, host1, host2";
     expect_rejected(&run_sleeper(docker, "archive", "-e constraint:storage==tape"), reason);
-    expect_why(hosts, 2, "archive", &format!("archive was refused: {reason}"));
+    expect_berth_why_contains(hosts, 2, "archive", &format!("archive was refused: {reason}"));
     let too_large = run_sleeper(docker, "large", "-e constraint:storage=ssd -m 100000g");
     expect_rejected(&too_large, "storage=ssd: not host0, host1; 100000 GiB free: not host2");
     expect_rejected(&run_sleeper(docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
@@ -208,7 +211,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
         0,
         "a bind mount refers to the host that received the request"
     );
-    expect_why(
+    expect_berth_why_contains(
         &hosts,
         1,
         "bound",

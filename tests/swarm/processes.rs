@@ -50,7 +50,7 @@ impl SleepProcess {
     }
 
     /// The PID of this process's keeper.
-    pub(crate) fn keeper(&self) -> Option<i32> {
+    pub(crate) fn keeper_pid(&self) -> Option<i32> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         let parent: i32 = status
             .lines()

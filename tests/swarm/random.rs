@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, CommandOutput, Hosts, need_root, rounds, run, until};
+use berth_harness::{Berth, CommandOutput, Hosts, need_root, run, short_or_full, until};
 
 use crate::processes::cgroups;
 use crate::{TIMEOUT, berth, expect_voters};
@@ -50,7 +50,7 @@ struct Container {
 }
 
 #[derive(Debug)]
-struct World {
+struct RandomClusterTest {
     hosts: Hosts,
     count: u8,
     cgroups: Vec<String>,
@@ -68,7 +68,7 @@ struct World {
     serial: u32,
 }
 
-impl World {
+impl RandomClusterTest {
     fn new(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let count = CLUSTER_SIZES[random.usize(..CLUSTER_SIZES.len())];
@@ -160,7 +160,7 @@ impl Drop for SetOnDrop<'_> {
 }
 
 fn run_seed(seed: u64) {
-    let mut world = World::new(seed);
+    let mut world = RandomClusterTest::new(seed);
     world.log(&format!("seed {seed}, {} hosts", world.count));
     let (cgroups, is_done) = (world.cgroups.clone(), AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -179,7 +179,7 @@ fn run_seeds(fixed: u64) {
     let count = if std::env::var_os("BERTH_FAULT_SEED").is_some() {
         1
     } else {
-        rounds(1, 50)
+        short_or_full(1, 50)
     };
     let next = AtomicU64::new(0);
     let work = || -> Vec<u64> {

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use berth_harness::{Hosts, until};
 
 use crate::{
-    TIMEOUT, cluster, cluster_socket, expect_key, expect_why, host_list, host_of, put, registered_addresses,
-    run_sleeper, running_on, schedule_only_on, store_request,
+    TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_key, host_list, host_of, put,
+    registered_addresses, run_sleeper, running_on, schedule_only_on, store_request,
 };
 
 /// This much of the line `berth join TOKEN` covers a part of the secret, and no address.
-const SECRET_END: usize = 75;
+const JOIN_COMMAND_PREFIX_LEN: usize = 75;
 
 /// Runs a container on a host, and returns its process id.
 fn run_on(hosts: &Hosts, host_index: u8, name: &str) -> String {
@@ -68,7 +68,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
             run_sleeper(&cluster_socket(&hosts, host_index), name, "--restart always")
         })
         .ok();
-        expect_why(&hosts, 0, name, "keeps its image ready");
+        expect_berth_why_contains(&hosts, 0, name, "keeps its image ready");
     }
     for (name, port) in [("removed", 81), ("kept", 82)] {
         run_sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
@@ -78,7 +78,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     }
     put(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
-    let secret = |hosts: &Hosts| hosts.berth(0, &["up"]).ok()[..SECRET_END].to_owned();
+    let secret = |hosts: &Hosts| hosts.berth(0, &["up"]).ok()[..JOIN_COMMAND_PREFIX_LEN].to_owned();
     let old_secret = secret(&hosts);
     hosts.berth(0, &["drain", "host1"]).ok();
     hosts.berth(0, &["backup", &backup]).ok();
@@ -95,16 +95,16 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let waits = |host_index: u8| {
         format!("waits for host host{host_index}: it has not confirmed its containers since the store was restored")
     };
-    expect_why(&hosts, 0, "gone", &waits(2));
+    expect_berth_why_contains(&hosts, 0, "gone", &waits(2));
     hosts.start_host(2, "host2");
     // The scheduler is running again and has not moved the container created after the backup.
-    expect_why(&hosts, 0, "new", "placed on host2");
+    expect_berth_why_contains(&hosts, 0, "new", "placed on host2");
     let availability = cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
     assert_eq!(availability, "pause");
     hosts.berth(1, &["drain", "--undo", "host1"]).ok();
     run_on(&hosts, 1, "meanwhile");
     cluster_socket(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
-    expect_why(&hosts, 0, "also-gone", &waits(3));
+    expect_berth_why_contains(&hosts, 0, "also-gone", &waits(3));
     let unknown = cluster_socket(&hosts, 0).run(&["volume", "create", "late"]);
     unknown.assert_fails("host3 may have a volume late");
     hosts
@@ -116,7 +116,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     put(&hosts, 3, "later", "yes");
     expect_ready(&hosts, 4);
     assert_ne!(secret(&hosts), old_secret);
-    expect_why(&hosts, 3, "new", "placed on host2");
+    expect_berth_why_contains(&hosts, 3, "new", "placed on host2");
     let names = cluster_socket(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
     until("accurate registrations", TIMEOUT, || {
@@ -187,13 +187,13 @@ fn member_that_lost_its_data_is_replaced_instead_of_serving_an_empty_store() {
 fn lost_records_of_containers_are_recovered_from_the_store() {
     let mut hosts = cluster(1);
     let before = run_on(&hosts, 0, "kept");
-    expect_why(&hosts, 0, "kept", "placed on host0");
+    expect_berth_why_contains(&hosts, 0, "kept", "placed on host0");
     assert!(hosts.process(0).stop().success());
     let records = hosts.path(0, "data/cluster/containers");
     std::fs::remove_dir_all(&records).unwrap();
     hosts.start_host(0, "host0");
     until("the record", TIMEOUT, || std::fs::read_dir(&records).ok()?.next()?.ok());
-    expect_why(&hosts, 0, "kept", "placed on host0");
+    expect_berth_why_contains(&hosts, 0, "kept", "placed on host0");
     assert_eq!(pid(&hosts, 0, "kept"), before);
 }
 

@@ -2,7 +2,7 @@
 
 use berth_harness::until;
 
-use crate::{TIMEOUT, cluster, cluster_socket, expect_why, run_sleeper, running_on, schedule_only_on};
+use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, run_sleeper, running_on, schedule_only_on};
 
 #[test]
 fn references_keep_their_targets_in_a_move() {
@@ -63,7 +63,7 @@ fn a_container_that_could_not_start_again_stays_on_its_host() {
     schedule_only_on(&hosts, 1, || run_sleeper(&docker, "db", "")).ok();
     run_sleeper(&docker, "web", "--restart always --link db").ok();
     docker.ok(&["stop", "db"]);
-    expect_why(&hosts, 0, "web", "waits for that host: stopped container db");
+    expect_berth_why_contains(&hosts, 0, "web", "waits for that host: stopped container db");
     let drained = hosts.berth(0, &["drain", "host1"]);
     assert!(
         drained.code == 1 && drained.stdout.contains("web stays: stopped container db"),
@@ -82,7 +82,7 @@ fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
     schedule_only_on(&hosts, 1, || run_sleeper(&docker, "db", "")).ok();
     run_sleeper(&docker, "web", "--restart always --link db").ok();
     run_sleeper(&docker, "job", "--link db").ok();
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     // A host that returns before the failover starts the same set of containers.
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts.power_off(1);
@@ -92,7 +92,7 @@ fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
         (running_on(&hosts, 1) == ["db", "web"]).then_some(())
     });
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
-    expect_why(&hosts, 0, "web", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
     until("the fail-over", TIMEOUT, || {
         (running_on(&hosts, 0) == ["db", "web"]).then_some(())

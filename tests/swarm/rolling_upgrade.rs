@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, rounds, run, until};
+use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, run, short_or_full, until};
 use serde_json::Value;
 
 use crate::{TIMEOUT, berth, expect_voters, host_list, host_of, put, registered_addresses, run_sleeper, store_request};
@@ -112,7 +112,7 @@ fn registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
 #[test]
 fn hosts_are_upgraded_under_load() {
     need_root();
-    let count: u8 = rounds(3, 5);
+    let count: u8 = short_or_full(3, 5);
     let mut hosts = Hosts::start(
         &if is_full_run() {
             build_commit(FIRST_CLUSTER_COMMIT)
@@ -138,7 +138,7 @@ fn hosts_are_upgraded_under_load() {
     let before = (container_states(&hosts), registrations(&hosts, 0));
     let namespaces: Vec<_> = (0..count).map(|host_index| namespace(&hosts.lan, host_index)).collect();
     let load = WriteLoad::default();
-    hosts.install(&berth());
+    hosts.set_binary(&berth());
     let written = std::thread::scope(|scope| {
         let stop_guard = StopOnDrop(&load);
         let writer = scope.spawn(|| load.write(&namespaces));
@@ -196,7 +196,7 @@ fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
         let cgroups = crate::processes::cgroups(&hosts, count);
         let before = crate::processes::sleep_processes(&cgroups);
         assert_eq!(before.len(), usize::from(count));
-        hosts.install(&berth());
+        hosts.set_binary(&berth());
         for host_index in 0..count {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_harness::{DockerCli, Hosts, is_full_run, need_root, until};
 use nix::sys::signal::Signal;
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_voters, expect_why, run_sleeper, running_on};
+use crate::{TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_voters, run_sleeper, running_on};
 
 const SINGLETON_FLAGS: &str = "--label berth.single=true --restart always";
 
@@ -40,7 +40,7 @@ fn singleton_is_killed_before_another_host_starts_it() {
     run_sleeper(&docker, "one", &format!("{SINGLETON_FLAGS} -e constraint:node==~host2")).ok();
     run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
     let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
-    expect_why(&hosts, 0, "one", "keeps its image ready");
+    expect_berth_why_contains(&hosts, 0, "one", "keeps its image ready");
     // Freeze the host's daemon, so that only the keeper can kill the container.
     hosts.process(2).signal(Signal::SIGSTOP);
     let second = expect_failover(&hosts, 2, &one);

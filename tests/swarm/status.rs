@@ -41,7 +41,7 @@ fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
     until("the container's registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").pop()
     });
-    crate::expect_why(&hosts, 0, "web.host2", "found at");
+    crate::expect_berth_why_contains(&hosts, 0, "web.host2", "found at");
     let id = hosts.docker(2)[0].ok(&["ps", "-q"]);
     assert_eq!(hosts.berth(2, &["why", &id[..2]]).code, 1, "too short for an id");
     hosts.berth(0, &["cluster-health"]).ok();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Hosts, is_full_run, need_root, rounds, until};
+use berth_harness::{Hosts, is_full_run, need_root, short_or_full, until};
 
 use crate::{TIMEOUT, berth, expect_key, put, store_request, timed};
 
@@ -32,7 +32,7 @@ fn containers_are_reached_from_every_host() {
         // Each host tests a different Docker CLI version; a full run tests all versions on every host.
         let clients = hosts.cluster(host_index);
         let client_index = usize::from(host_index) % clients.len();
-        for docker in rounds(&clients[client_index..=client_index], &clients[..]) {
+        for docker in short_or_full(&clients[client_index..=client_index], &clients[..]) {
             until("all containers", TIMEOUT, || {
                 let names = docker.ok(&["ps", "--format", "{{.Names}} {{.Ports}}"]);
                 (names.lines().count() == 3 && names.contains("192.0.2.2:8080->80/tcp")).then_some(())

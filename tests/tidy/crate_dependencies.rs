@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{expect_none, read, root};
+use crate::{assert_no_violations, read, root};
 
 /// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -229,7 +229,7 @@ fn workspace_dependencies_match_the_allowlist() {
             }
         }
     }
-    expect_none("forbidden crate dependencies", &violations);
+    assert_no_violations("forbidden crate dependencies", &violations);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn restricted_third_party_crates_are_used_only_where_allowed() {
             }
         }
     }
-    expect_none("restricted third-party crates", &violations);
+    assert_no_violations("restricted third-party crates", &violations);
 }
 
 #[test]
@@ -277,5 +277,5 @@ fn pure_crates_ban_impure_apis() {
             }
         }
     }
-    expect_none("pure crates", &violations);
+    assert_no_violations("pure crates", &violations);
 }

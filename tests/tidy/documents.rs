@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::{expect_none, files, read, root};
+use crate::{assert_no_violations, read, repository_files, root};
 
 /// Maximum Markdown line length in characters. Tables, code blocks and lines without spaces are exempt.
 const MAX_LINE_LENGTH: usize = 100;
 
 fn markdown_files() -> Vec<PathBuf> {
-    files()
+    repository_files()
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
         .collect()
@@ -30,7 +30,7 @@ fn markdown_lines_are_short() {
             }
         }
     }
-    expect_none("lines of more than 100 characters", &violations);
+    assert_no_violations("lines of more than 100 characters", &violations);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn markdown_links_resolve() {
         }
     }
     assert!(links > 20, "only {links} links were found");
-    expect_none("broken links", &violations);
+    assert_no_violations("broken links", &violations);
 }
 
 /// Whether a page has a heading with this anchor (lower case, dashes for spaces, punctuation removed).
@@ -89,13 +89,13 @@ fn paths_in_architecture_doc_exist() {
         }
     }
     assert!(path_count > 20, "docs/ARCHITECTURE.md names only {path_count} files");
-    expect_none("docs/ARCHITECTURE.md names files that do not exist", &violations);
+    assert_no_violations("docs/ARCHITECTURE.md names files that do not exist", &violations);
 }
 
 /// The names of all test functions.
 fn test_names() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for path in files()
+    for path in repository_files()
         .iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
     {
@@ -125,5 +125,5 @@ fn security_model_claims_reference_existing_tests() {
             violations.extend(missing.map(|name| format!("there is no test {name:?}")));
         }
     }
-    expect_none("tests/tidy/security-model.txt is out of date", &violations);
+    assert_no_violations("tests/tidy/security-model.txt is out of date", &violations);
 }

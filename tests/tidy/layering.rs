@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::{expect_none, files, read};
+use crate::{assert_no_violations, read, repository_files};
 
 /// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
@@ -47,7 +47,7 @@ fn path_prefix(path: &str, depth: usize) -> String {
 fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
     let mut known = ModuleGraph::new();
     let mut texts = Vec::new();
-    for path in files() {
+    for path in repository_files() {
         let Ok(relative) = path.strip_prefix(dir) else {
             continue;
         };
@@ -85,7 +85,7 @@ fn engine_layers_depend_only_on_lower_layers() {
         let above = deps.into_iter().filter(|dep| rank(dep) > rank(&module));
         violations.extend(above.map(|dep| format!("{module} depends on {dep}")));
     }
-    expect_none("modules that depend on a higher layer", &violations);
+    assert_no_violations("modules that depend on a higher layer", &violations);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn modules_have_no_dependency_cycles() {
             violations.push(format!("{dir}: {module} depends on {}", deps.join(", ")));
         }
     }
-    expect_none("modules that are in a cycle or depend on one", &violations);
+    assert_no_violations("modules that are in a cycle or depend on one", &violations);
 }
 
 /// CLI files outside `daemon` that may reference the server crates, for hidden modes and settings.
@@ -124,7 +124,7 @@ const MAY_USE_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/server
 fn only_daemons_start_servers() {
     let mut violations = Vec::new();
     let mut daemons = 0;
-    for path in files() {
+    for path in repository_files() {
         let Ok(relative) = path.strip_prefix("client/cli") else {
             continue;
         };
@@ -145,5 +145,5 @@ fn only_daemons_start_servers() {
         }
     }
     assert!(daemons > 0, "client/cli/daemon uses no server crate");
-    expect_none("server crates used outside of client/cli/daemon", &violations);
+    assert_no_violations("server crates used outside of client/cli/daemon", &violations);
 }

@@ -15,7 +15,7 @@ fn root() -> &'static Path {
 }
 
 /// Every file that belongs to the repository, relative to its root. Works in a plain copy without git too.
-fn files() -> Vec<PathBuf> {
+fn repository_files() -> Vec<PathBuf> {
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
@@ -55,6 +55,6 @@ fn read(path: &Path) -> String {
 }
 
 /// Fails with all violations at once, so that one run shows the whole list.
-fn expect_none(rule: &str, violations: &[String]) {
+fn assert_no_violations(rule: &str, violations: &[String]) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{expect_none, files, read, root};
+use crate::{assert_no_violations, read, repository_files, root};
 
 /// Maximum number of lines in a source file, excluding tests.
 const MAX_FILE_LINES: usize = 800;
 
 fn rust_files() -> Vec<PathBuf> {
-    files()
+    repository_files()
         .into_iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
         .collect()
@@ -30,7 +30,7 @@ fn every_source_file_has_a_module_doc_comment() {
         .filter(|path| !read(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these files do not start with a module doc comment", &violations);
+    assert_no_violations("these files do not start with a module doc comment", &violations);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn files_stay_short_enough_to_read() {
         .filter(|(_, lines)| *lines > MAX_FILE_LINES)
         .map(|(path, lines)| format!("{}: {lines} lines", path.display()))
         .collect();
-    expect_none("these files are longer than 800 lines", &violations);
+    assert_no_violations("these files are longer than 800 lines", &violations);
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn no_file_has_a_generic_name() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these file names are too generic", &violations);
+    assert_no_violations("these file names are too generic", &violations);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn unsafe_code_is_confined_to_one_module() {
             }
         }
     }
-    expect_none("unsafe code outside the module runtime/exec/src/sys", &violations);
+    assert_no_violations("unsafe code outside the module runtime/exec/src/sys", &violations);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn every_crate_forbids_unsafe_code() {
         .filter(|path| !read(path).contains("#![forbid(unsafe_code)]"))
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("these crates do not forbid unsafe code", &violations);
+    assert_no_violations("these crates do not forbid unsafe code", &violations);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn no_todo_markers_or_machine_specific_paths() {
         .chain(checkout_paths.iter().map(String::as_str))
         .collect();
     let mut violations = Vec::new();
-    for path in files() {
+    for path in repository_files() {
         if path.starts_with("tests/tidy") || path == Path::new("Cargo.lock") {
             continue;
         }
@@ -114,7 +114,7 @@ fn no_todo_markers_or_machine_specific_paths() {
             }
         }
     }
-    expect_none("markers of unfinished work and machine-specific paths", &violations);
+    assert_no_violations("markers of unfinished work and machine-specific paths", &violations);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn tests_wait_for_conditions_and_never_sleep() {
             }
         }
     }
-    expect_none("sleeps in tests", &violations);
+    assert_no_violations("sleeps in tests", &violations);
 }
 
 /// Doctests are not run, so code blocks in doc comments must be marked `text` to avoid looking tested.
@@ -155,7 +155,7 @@ fn doc_comment_code_blocks_are_marked_as_text() {
             open = !open;
         }
     }
-    expect_none("blocks in comments that are not marked as text", &violations);
+    assert_no_violations("blocks in comments that are not marked as text", &violations);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn raft_rs_is_driven_in_one_file() {
         })
         .map(|path| path.display().to_string())
         .collect();
-    expect_none("RawNode used outside server/replica/src/ready.rs", &violations);
+    assert_no_violations("RawNode used outside server/replica/src/ready.rs", &violations);
 }
 
 /// `Cargo.toml` disables debug assertions for some crates, where a `debug_assert!` would silently check nothing.
@@ -197,5 +197,5 @@ fn no_debug_assertions_in_crates_that_disable_them() {
             violations.push(path.display().to_string());
         }
     }
-    expect_none("debug assertions that no test checks", &violations);
+    assert_no_violations("debug assertions that no test checks", &violations);
 }

@@ -7,9 +7,9 @@ use std::path::Path;
 use berth_harness::Scratch;
 
 use crate::berth;
-use crate::member::{Member, curl, flags, status};
+use crate::member::{Member, curl, file_flags, status};
 
-fn cert(dir: &Path, args: &[&str]) -> berth_harness::CommandOutput {
+fn run_cert_command(dir: &Path, args: &[&str]) -> berth_harness::CommandOutput {
     let dir = dir.display().to_string();
     berth().run(&[&["cert"][..], args, &["--dir", &dir]].concat())
 }
@@ -18,18 +18,18 @@ fn cert(dir: &Path, args: &[&str]) -> berth_harness::CommandOutput {
 fn generated_certificates_form_a_working_tls_setup() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
-    let output = cert(&dir, &["server", "--hosts", "127.0.0.1,store.example.com"]);
+    let output = run_cert_command(&dir, &["server", "--hosts", "127.0.0.1,store.example.com"]);
     let path = |name: &str| dir.join(name);
     let expected = ["ca.pem", "ca-key.pem", "server.pem", "server-key.pem"];
     let expected: Vec<String> = expected.iter().map(|name| path(name).display().to_string()).collect();
     assert_eq!(output.ok().lines().collect::<Vec<_>>(), expected);
-    cert(&dir, &["client", "--name", "alice", "--days", "30"]).ok();
-    cert(&dir, &["peer"]).ok();
+    run_cert_command(&dir, &["client", "--name", "alice", "--days", "30"]).ok();
+    run_cert_command(&dir, &["peer"]).ok();
     for file in fs::read_dir(&dir).unwrap() {
         let file = file.unwrap();
         assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600, "{file:?}");
     }
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &path("server.pem")),
         ("key-file", &path("server-key.pem")),
         ("trusted-ca-file", &path("ca.pem")),
@@ -77,8 +77,8 @@ fn generated_certificates_form_a_working_tls_setup() {
 fn existing_files_are_never_overwritten() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
-    cert(&dir, &["ca", "--name", "Example CA", "--days", "10"]).ok();
-    cert(&dir, &["client"]).ok();
+    run_cert_command(&dir, &["ca", "--name", "Example CA", "--days", "10"]).ok();
+    run_cert_command(&dir, &["client"]).ok();
     let all = || {
         let files = fs::read_dir(&dir).unwrap();
         let mut all: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -94,7 +94,7 @@ fn existing_files_are_never_overwritten() {
         (&["server", "--name", "../x"], "--name \"../x\""),
         (&["peer", "--hosts", "é"], "--hosts"),
     ] {
-        let refused = cert(&dir, args);
+        let refused = run_cert_command(&dir, args);
         assert!(
             refused.code == 1 && refused.stderr.contains(expected_error),
             "{args:?}: {refused:?}"
@@ -102,7 +102,7 @@ fn existing_files_are_never_overwritten() {
     }
     // If only the certificate file exists, its key is not created either.
     fs::write(dir.join("half.pem"), "").unwrap();
-    assert_eq!(cert(&dir, &["client", "--name", "half"]).code, 1);
+    assert_eq!(run_cert_command(&dir, &["client", "--name", "half"]).code, 1);
     fs::remove_file(dir.join("half.pem")).unwrap();
     assert_eq!(all(), before);
     let help = berth().run(&["cert", "--help"]).stdout;
@@ -125,9 +125,9 @@ fn existing_files_are_never_overwritten() {
 fn expiring_certificate_is_reported_in_log_and_metrics() {
     let scratch = Scratch::new();
     let dir = scratch.join("certs");
-    cert(&dir, &["server", "--hosts", "127.0.0.1", "--days", "10"]).ok();
-    cert(&dir, &["peer"]).ok();
-    let args = flags(&[
+    run_cert_command(&dir, &["server", "--hosts", "127.0.0.1", "--days", "10"]).ok();
+    run_cert_command(&dir, &["peer"]).ok();
+    let args = file_flags(&[
         ("cert-file", &dir.join("server.pem")),
         ("key-file", &dir.join("server-key.pem")),
         ("peer-cert-file", &dir.join("peer.pem")),

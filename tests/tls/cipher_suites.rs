@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use berth_harness::{Scratch, run};
 
-use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
 use crate::test_ca::{CertPair, TestCa};
 
 /// The ECDSA cipher suite that the tests enable, as (IANA name, OpenSSL name), and another that stays disabled.
@@ -31,7 +31,7 @@ impl Fixture {
 
     /// Flags that enable TLS on both ports, followed by `extra_args`.
     fn tls_args(&self, extra_args: &[&str]) -> Vec<String> {
-        let mut args = flags(&[
+        let mut args = file_flags(&[
             ("cert-file", &self.good.cert),
             ("key-file", &self.good.key),
             ("peer-cert-file", &self.good.cert),
@@ -68,9 +68,9 @@ impl Fixture {
 }
 
 /// The client's openssl flags and the expected negotiation result.
-type Case<'a> = (&'a [&'a str], &'a str);
+type NegotiationCase<'a> = (&'a [&'a str], &'a str);
 
-fn check(extra_args: &[&str], cases: &[Case<'_>]) {
+fn check_tls_negotiation(extra_args: &[&str], cases: &[NegotiationCase<'_>]) {
     let fixture = Fixture::new();
     let member = Member::start(&fixture.scratch, "m0", &fixture.tls_args(extra_args));
     for address in [member.client, member.peer] {
@@ -87,7 +87,7 @@ fn check(extra_args: &[&str], cases: &[Case<'_>]) {
 #[test]
 fn configured_suites_replace_the_defaults_of_their_tls_version() {
     let chosen = format!("TLSv1.2 {}", ENABLED_SUITE.1);
-    check(
+    check_tls_negotiation(
         &["--cipher-suites", ENABLED_SUITE.0],
         &[
             (&["-tls1_2"], &chosen),
@@ -104,7 +104,7 @@ fn configured_suites_replace_the_defaults_of_their_tls_version() {
         "{},TLS_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_CBC_SHA",
         ENABLED_SUITE.0
     );
-    check(
+    check_tls_negotiation(
         &["--cipher-suites", &both],
         &[
             (&["-tls1_2"], &chosen),
@@ -117,12 +117,12 @@ fn configured_suites_replace_the_defaults_of_their_tls_version() {
 #[test]
 fn min_and_max_tls_versions_are_enforced() {
     let tls13 = "TLSv1.3 TLS_AES_256_GCM_SHA384";
-    check(
+    check_tls_negotiation(
         &["--tls-min-version", "TLS1.3"],
         &[(&["-tls1_2"], ""), (&["-tls1_3"], tls13)],
     );
     let tls12 = format!("TLSv1.2 {}", ENABLED_SUITE.1);
-    check(
+    check_tls_negotiation(
         &["--tls-max-version", "TLS1.2"],
         &[
             (&["-tls1_2", "-cipher", ENABLED_SUITE.1], &tls12),
@@ -130,7 +130,7 @@ fn min_and_max_tls_versions_are_enforced() {
             (&["-tls1_1", "-cipher", "ALL:@SECLEVEL=0"], ""),
         ],
     );
-    check(
+    check_tls_negotiation(
         &[],
         &[
             (&["-tls1_2", "-cipher", ENABLED_SUITE.1], &tls12),

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use berth_harness::{Scratch, until};
 
-use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, status};
 use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
 
 /// A client that must be rejected: description, certificate, extra curl arguments and expected TLS alert.
@@ -28,7 +28,7 @@ impl Fixture {
         let test_ca = TestCa::new(dir, "ca");
         let good = test_ca.issue_valid("good", "alice");
         let revoked = test_ca.issue_valid("revoked", "alice");
-        test_ca.revoke(&dir.join("crl.pem"), &[&revoked]);
+        test_ca.write_crl(&dir.join("crl.pem"), &[&revoked]);
         let other = TestCa::new(dir, "other-ca").issue_valid("wrong-ca", "alice");
         let hosts = ["127.0.0.1"];
         let refused = vec![
@@ -87,7 +87,7 @@ impl Fixture {
     }
 
     /// Checks that every invalid client is rejected, and that the valid one is accepted before and after.
-    fn check(&self, url: &str, accepted_status: &str) {
+    fn check_client_auth(&self, url: &str, accepted_status: &str) {
         let ca = &self.test_ca.pem;
         let good = || {
             let response = curl(ca, Some(&self.good), &[url]);
@@ -123,7 +123,7 @@ fn port_flags(prefix: &str, crl: &str, fixture: &Fixture, cn: Option<&str>) -> V
         (&name("trusted-ca-file"), &fixture.test_ca.pem),
         (crl, &crl_path),
     ];
-    let mut flags = flags(&files);
+    let mut flags = file_flags(&files);
     flags.push(format!("--{prefix}client-cert-auth"));
     if let Some(cn) = cn {
         let flag = if prefix.is_empty() { "client-" } else { prefix };
@@ -137,7 +137,7 @@ fn client_port_verifies_client_certificates() {
     let fixture = Fixture::new();
     let flags = port_flags("", "client-crl-file", &fixture, Some("bob,alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
-    fixture.check(&member.url("/version"), "200");
+    fixture.check_client_auth(&member.url("/version"), "200");
     let put = ["-XPUT", "-d", "value=bar", &member.url("/v2/keys/foo")].map(str::to_owned);
     let put: Vec<&str> = put.iter().map(String::as_str).collect();
     assert_eq!(status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)), "201");
@@ -153,7 +153,7 @@ fn peer_port_verifies_client_certificates() {
     let flags = port_flags("peer-", "peer-crl-file", &fixture, Some("alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
     // An accepted client gets 501, because the peer port does not serve HTTP.
-    fixture.check(&member.peer_url(), "501");
+    fixture.check_client_auth(&member.peer_url(), "501");
     // Retry, because the logging of rejected connections is rate-limited.
     until("a log line about a SAN mismatch", TIMEOUT, || {
         let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
@@ -199,7 +199,7 @@ fn allowed_hostname_flags_check_the_san() {
 fn legacy_ca_file_requires_client_certs_but_trusted_ca_file_alone_does_not() {
     let fixture = Fixture::new();
     let pair: [(&str, &Path); 2] = [("cert-file", &fixture.good.cert), ("key-file", &fixture.good.key)];
-    let flags_with = |name: &str| [flags(&pair), flags(&[(name, &fixture.test_ca.pem)])].concat();
+    let flags_with = |name: &str| [file_flags(&pair), file_flags(&[(name, &fixture.test_ca.pem)])].concat();
     let lenient = Member::start(&fixture.scratch, "open", &flags_with("trusted-ca-file"));
     let response = curl(&fixture.test_ca.pem, None, &[&lenient.url("/version")]);
     assert_eq!(status(&response), "200");

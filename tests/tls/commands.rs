@@ -5,7 +5,7 @@ use std::process::Command;
 use berth_harness::{CommandOutput, Scratch, run};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, flags};
+use crate::member::{Member, TIMEOUT, file_flags};
 use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 struct Fixture {
@@ -21,7 +21,7 @@ fn fixture() -> Fixture {
     let test_ca = TestCa::new(scratch.path(), "ca");
     let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
     let client = test_ca.sign("alice", "alice", &[], CertUsage::Client, VALID);
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
         ("trusted-ca-file", &test_ca.pem),
@@ -37,7 +37,7 @@ fn fixture() -> Fixture {
 }
 
 impl Fixture {
-    fn files(&self) -> [String; 3] {
+    fn tls_file_paths(&self) -> [String; 3] {
         [&self.test_ca.pem, &self.client.cert, &self.client.key].map(|path| path.display().to_string())
     }
 
@@ -56,7 +56,7 @@ impl Fixture {
 #[test]
 fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
     let fixture = fixture();
-    let [ca, cert, key] = fixture.files();
+    let [ca, cert, key] = fixture.tls_file_paths();
     let berth_as_etcdctl = fixture.scratch.join("etcdctl");
     std::os::unix::fs::symlink(berth().program(), &berth_as_etcdctl).unwrap();
     for program in [std::path::Path::new("/usr/bin/etcdctl"), &berth_as_etcdctl] {
@@ -89,7 +89,7 @@ fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
 #[test]
 fn every_key_command_takes_certificates_from_flags_or_variables() {
     let fixture = fixture();
-    let [ca, cert, key] = fixture.files();
+    let [ca, cert, key] = fixture.tls_file_paths();
     let endpoint = fixture.member.url("");
     let by_flags = |args: &[&str]| {
         let tls_flags = [
@@ -158,7 +158,7 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
 #[test]
 fn curl_examples_from_the_guide_work() {
     let fixture = fixture();
-    let [ca, cert, key] = fixture.files();
+    let [ca, cert, key] = fixture.tls_file_paths();
     let url = fixture.member.url("/v2/keys/foo");
     let mut command = Command::new("curl");
     command.args([
@@ -190,7 +190,7 @@ fn curl_examples_from_the_guide_work() {
 #[test]
 fn large_responses_arrive_complete_over_tls() {
     let fixture = fixture();
-    let [ca, cert, key] = fixture.files();
+    let [ca, cert, key] = fixture.tls_file_paths();
     let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     let value = "v".repeat(700_000);
     let file = fixture.scratch.join("body");

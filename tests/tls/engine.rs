@@ -5,7 +5,7 @@ use std::path::Path;
 use berth_harness::{Berth, DockerCli, Engine, Leftovers, Process, Scratch, busybox_rootfs, clients, need_root, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, curl, flags, free_address};
+use crate::member::{Member, TIMEOUT, curl, file_flags, free_address};
 use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 fn docker(scratch: &Scratch, socket: &Path) -> DockerCli {
@@ -32,7 +32,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     let test_ca = TestCa::new(scratch.path(), "ca");
     let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
     let client = test_ca.sign("engine", "engine", &[], CertUsage::Client, VALID);
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
         ("trusted-ca-file", &test_ca.pem),
@@ -41,7 +41,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     let member = Member::start(&scratch, "m0", &args);
     let url = member.url("");
     let mut args = vec!["--store".to_owned(), url.clone()];
-    args.extend(flags(&[
+    args.extend(file_flags(&[
         ("store-ca-file", &test_ca.pem),
         ("store-cert-file", &client.cert),
         ("store-key-file", &client.key),
@@ -80,7 +80,7 @@ impl DevProcess {
         let path = scratch.path().to_string_lossy().into_owned();
         DevProcess {
             process,
-            leftovers: Box::new(move || Leftovers::of(&[&name, &path])),
+            leftovers: Box::new(move || Leftovers::find_by_names(&[&name, &path])),
         }
     }
 }
@@ -99,7 +99,7 @@ fn dev_registers_in_its_own_store_over_tls() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
     let pair = test_ca.issue_valid("both", "dev");
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
         ("trusted-ca-file", &test_ca.pem),

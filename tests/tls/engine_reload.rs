@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use berth_harness::{DockerCli, Engine, Process, Scratch, busybox_rootfs, clients, need_root, run, until};
 
 use crate::berth;
-use crate::member::{TIMEOUT, curl, flags, status};
+use crate::member::{TIMEOUT, curl, file_flags, status};
 use crate::test_ca::{CertPair, EXPIRED, TestCa, VALID};
 
 struct TlsEngine {
@@ -21,7 +21,7 @@ impl TlsEngine {
     fn start(scratch: &Scratch, test_ca: &TestCa, pair: &CertPair, crl: &Path, privilege_split: bool) -> Self {
         let mut args = vec!["--listen=tcp://127.0.0.1:0".to_owned(), "--tlsverify".to_owned()];
         args.extend(privilege_split.then(|| "--privilege-split".to_owned()));
-        args.extend(flags(&[
+        args.extend(file_flags(&[
             ("tlscacert", &test_ca.pem),
             ("tlscert", &pair.cert),
             ("tlskey", &pair.key),
@@ -66,7 +66,7 @@ fn check_certificate_reload(privilege_split: bool) {
     let server_cert = old.issue_valid("served", "engine");
     let (alice, bob) = (old.issue_valid("alice", "alice"), old.issue_valid("bob", "bob"));
     let crl = scratch.join("crl.pem");
-    old.revoke(&crl, &[]);
+    old.write_crl(&crl, &[]);
     let mut fixture = TlsEngine::start(&scratch, &old, &server_cert, &crl, privilege_split);
     let mut command = Command::new("curl");
     command
@@ -89,7 +89,7 @@ fn check_certificate_reload(privilege_split: bool) {
     };
     expect_event("first");
     assert_eq!(fixture.ping_status(&old, &alice), "200");
-    old.revoke(&crl, &[&alice]);
+    old.write_crl(&crl, &[&alice]);
     until("the revoked client to be rejected", TIMEOUT, || {
         (fixture.ping_status(&old, &alice) == "000").then_some(())
     });
@@ -113,7 +113,7 @@ fn check_certificate_reload(privilege_split: bool) {
     assert_eq!(fixture.ping_status(&new, &alice), "000", "still revoked");
     assert_eq!(fixture.engine.log().matches("keeping the old ones").count(), 1);
     // The CRL is reloaded once it is valid again.
-    old.revoke(&crl, &[&bob]);
+    old.write_crl(&crl, &[&bob]);
     until("the fixed CRL to take effect", TIMEOUT, || {
         (fixture.ping_status(&new, &bob) == "000" && fixture.ping_status(&new, &alice) == "200").then_some(())
     });
@@ -144,7 +144,7 @@ fn unusable_crl_is_reported_at_startup() {
             .arg("--run-dir")
             .arg(scratch.join("run"))
             .args(listen)
-            .args(flags(&[
+            .args(file_flags(&[
                 ("tlscacert", &test_ca.pem),
                 ("tlscert", &pair.cert),
                 ("tlskey", &pair.key),

@@ -9,7 +9,7 @@ use crate::member::{Member, free_address};
 use crate::test_ca::TestCa;
 
 /// Invalid flag combinations and their expected errors.
-fn cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
+fn invalid_flag_cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
     let pair = test_ca.issue_valid("good", "a");
     let other = test_ca.issue_valid("other", "b");
     let (cert, key) = (pair.cert.display(), pair.key.display());
@@ -80,7 +80,7 @@ fn conflicting_flags_are_named_in_the_error() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    for (args, expected_error) in cases(&test_ca) {
+    for (args, expected_error) in invalid_flag_cases(&test_ca) {
         let flags: Vec<String> = args.split(' ').map(str::to_owned).collect();
         let mut member = Member::spawn(&scratch, "m0", (taken.local_addr().unwrap(), free_address()), &flags);
         assert_eq!(member.wait_exit(), 1, "{args}");
@@ -104,7 +104,7 @@ fn schemes_choose_tls_for_each_address() {
             .args(extra_args);
         berth_harness::run(&mut command, crate::member::TIMEOUT)
     };
-    let files = crate::member::flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
+    let files = crate::member::file_flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
     let unused_cert = spawn("http://127.0.0.1:0", &files);
     assert!(
         unused_cert.code == 1

@@ -6,7 +6,7 @@ use std::process::Command;
 use berth_harness::{Process, Scratch, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
 use crate::test_ca::{CertPair, TestCa};
 
 /// A gateway process, killed on drop.
@@ -60,7 +60,7 @@ fn fixture() -> Fixture {
     let client_ca = TestCa::new(scratch.path(), "clients");
     let member_ca = TestCa::new(scratch.path(), "members");
     let server_cert = member_ca.issue_valid("member", "member");
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &server_cert.cert),
         ("key-file", &server_cert.key),
         ("trusted-ca-file", &member_ca.pem),
@@ -80,7 +80,7 @@ fn fixture() -> Fixture {
 fn gateway_uses_separate_mutual_tls_on_each_side() {
     let fixture = fixture();
     let server_cert = fixture.client_ca.issue_valid("own", "own");
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &server_cert.cert),
         ("key-file", &server_cert.key),
         ("trusted-ca-file", &fixture.client_ca.pem),
@@ -134,14 +134,14 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
         (status(&response).to_owned(), gateway.process.output())
     };
     // The gateway does not trust the member's CA.
-    let (code, log) = request_via_gateway(&flags(&[("store-ca-file", &fixture.client_ca.pem)]));
+    let (code, log) = request_via_gateway(&file_flags(&[("store-ca-file", &fixture.client_ca.pem)]));
     assert_eq!(code, "502", "{log}");
     assert!(log.contains("UnknownIssuer"), "{log}");
     // The member requires a client certificate, and the gateway has none.
-    let (code, _) = request_via_gateway(&flags(&[("store-ca-file", &fixture.member_ca.pem)]));
+    let (code, _) = request_via_gateway(&file_flags(&[("store-ca-file", &fixture.member_ca.pem)]));
     assert_eq!(code, "502");
     // With a client certificate, the request succeeds.
-    let (code, _) = request_via_gateway(&flags(&[
+    let (code, _) = request_via_gateway(&file_flags(&[
         ("store-ca-file", &fixture.member_ca.pem),
         ("store-cert-file", &fixture.gateway_cert.cert),
         ("store-key-file", &fixture.gateway_cert.key),
@@ -153,7 +153,7 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
 fn gateway_reloads_its_client_certificate_without_a_restart() {
     let fixture = fixture();
     let client_cert = fixture.client_ca.issue_valid("shown", "stranger");
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("store-ca-file", &fixture.member_ca.pem),
         ("store-cert-file", &client_cert.cert),
         ("store-key-file", &client_cert.key),
@@ -175,7 +175,7 @@ fn etcd_proxy_mode_uses_one_certificate_for_both_sides_and_peer_tls() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "all");
     let pair = test_ca.issue_valid("pair", "pair");
-    let tls_flags = flags(&[
+    let tls_flags = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
         ("trusted-ca-file", &test_ca.pem),
@@ -223,15 +223,15 @@ fn conflicting_gateway_flags_are_rejected_at_startup() {
     };
     let endpoint = "--endpoints=https://127.0.0.1:1".to_owned();
     refused(
-        &[flags(&[("cert-file", &pair.cert)]), vec![endpoint.clone()]].concat(),
+        &[file_flags(&[("cert-file", &pair.cert)]), vec![endpoint.clone()]].concat(),
         "--cert-file: --key-file is needed with it",
     );
     refused(
-        &[flags(&[("store-cert-file", &pair.cert)]), vec![endpoint.clone()]].concat(),
+        &[file_flags(&[("store-cert-file", &pair.cert)]), vec![endpoint.clone()]].concat(),
         "--store-cert-file: a certificate and its key are needed together",
     );
     refused(
-        &[flags(&[("store-ca-file", &scratch.join("none"))]), vec![endpoint]].concat(),
+        &[file_flags(&[("store-ca-file", &scratch.join("none"))]), vec![endpoint]].concat(),
         "--store-ca-file: cannot read",
     );
     refused(
@@ -245,7 +245,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "service");
     let pair = test_ca.issue_valid("pair", "keys");
-    let args = flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
+    let args = file_flags(&[("cert-file", &pair.cert), ("key-file", &pair.key)]);
     let service = Member::start(&scratch, "service", &args);
     let directory = service.url("/v2/keys/token");
     let size = format!("{directory}/_config/size");

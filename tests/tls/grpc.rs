@@ -5,13 +5,13 @@ use std::process::Command;
 
 use berth_harness::{CommandOutput, Scratch, run};
 
-use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, status};
 use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 /// Starts a member that requires client certificates from the given CA.
 fn start_with_client_auth(scratch: &Scratch, test_ca: &TestCa) -> Member {
     let server = test_ca.issue_valid("server", "server");
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &server.cert),
         ("key-file", &server.key),
         ("trusted-ca-file", &test_ca.pem),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::Scratch;
 
-use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, status};
 use crate::test_ca::{CertPair, TestCa};
 
 /// Number of connections that never finish their handshake; below the peer port's per-address limit.
@@ -26,7 +26,7 @@ fn fixture() -> Fixture {
     let mut files = Vec::new();
     for prefix in ["", "peer-"] {
         let name = |name: &str| format!("{prefix}{name}");
-        files.extend(flags(&[
+        files.extend(file_flags(&[
             (&name("cert-file"), &good.cert),
             (&name("key-file"), &good.key),
             (&name("trusted-ca-file"), &test_ca.pem),

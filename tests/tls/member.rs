@@ -26,7 +26,7 @@ pub(crate) fn free_address() -> SocketAddr {
 }
 
 /// Builds `--NAME FILE` arguments from (name, path) pairs.
-pub(crate) fn flags(files: &[(&str, &Path)]) -> Vec<String> {
+pub(crate) fn file_flags(files: &[(&str, &Path)]) -> Vec<String> {
     let args = files
         .iter()
         .map(|(name, path)| [format!("--{name}"), path.display().to_string()]);

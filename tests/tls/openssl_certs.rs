@@ -8,7 +8,7 @@ use std::process::Command;
 use berth_harness::{Process, Scratch, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
 
 /// A working directory for openssl commands.
 struct OpensslDir {
@@ -188,7 +188,7 @@ fn accepts_the_same_client_certificates_as_etcd() {
     for (name, key, issuer, extensions, _) in CLIENTS {
         workdir.issue(name, key, issuer, extensions);
     }
-    let args = flags(&[
+    let args = file_flags(&[
         ("cert-file", &workdir.path("server.crt")),
         ("key-file", &workdir.path("server.key")),
         ("trusted-ca-file", &workdir.path("trusted.crt")),
@@ -236,7 +236,7 @@ fn cli_verifies_server_certificates_like_go() {
         ("nameless", "ca", "certificate"),
         ("good", "ca", "no trusted authority"),
     ] {
-        let args = flags(&[
+        let args = file_flags(&[
             ("cert-file", &workdir.path(&format!("{server}.crt"))),
             ("key-file", &workdir.path(&format!("{server}.key"))),
         ]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Response, Scratch, request_within, until};
 
-use crate::member::{Member, TIMEOUT, curl, flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
 use crate::test_ca::{CertUsage, EXPIRED, TestCa};
 
 /// Raft timeouts that are as short as a busy machine allows.
@@ -66,7 +66,7 @@ impl Cluster {
 }
 
 fn peer_flags(test_ca: &TestCa, pair: &crate::test_ca::CertPair) -> Vec<String> {
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("peer-cert-file", &pair.cert),
         ("peer-key-file", &pair.key),
         ("peer-trusted-ca-file", &test_ca.pem),

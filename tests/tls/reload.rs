@@ -5,7 +5,7 @@ use std::process::Command;
 
 use berth_harness::{Process, Scratch, until};
 
-use crate::member::{Member, TIMEOUT, curl, flags, status};
+use crate::member::{Member, TIMEOUT, curl, file_flags, status};
 use crate::test_ca::{CertPair, TestCa};
 
 fn put(ca: &std::path::Path, client_cert: Option<&CertPair>, member: &Member, value: &str) {
@@ -25,7 +25,7 @@ fn certificate_reloads_while_a_watch_stays_open() {
     let new = TestCa::new(scratch.path(), "new");
     let server_cert = old.issue_valid("served", "m0");
     let next = new.issue_valid("next", "m0");
-    let files = flags(&[("cert-file", &server_cert.cert), ("key-file", &server_cert.key)]);
+    let files = file_flags(&[("cert-file", &server_cert.cert), ("key-file", &server_cert.key)]);
     let member = Member::start(&scratch, "m0", &files);
     let mut command = Command::new("curl");
     command
@@ -82,8 +82,8 @@ fn revoked_client_is_rejected_after_crl_reload() {
     let client = test_ca.issue_valid("alice", "alice");
     let other = test_ca.issue_valid("bob", "bob");
     let crl = scratch.join("crl.pem");
-    test_ca.revoke(&crl, &[]);
-    let mut files = flags(&[
+    test_ca.write_crl(&crl, &[]);
+    let mut files = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
         ("trusted-ca-file", &test_ca.pem),
@@ -94,7 +94,7 @@ fn revoked_client_is_rejected_after_crl_reload() {
     let status_with =
         |client_cert| status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
     assert_eq!(status_with(&client), "200");
-    test_ca.revoke(&crl, &[&client]);
+    test_ca.write_crl(&crl, &[&client]);
     until("the revoked client to be rejected", TIMEOUT, || {
         (status_with(&client) == "000").then_some(())
     });

@@ -6,11 +6,11 @@ use std::process::Command;
 use berth_harness::{CommandOutput, Process, Scratch, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, flags, free_address};
+use crate::member::{Member, TIMEOUT, file_flags, free_address};
 use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
 
 /// Starts `openssl s_server` with the given certificate.
-fn serve(scratch: &Scratch, pair: &CertPair, extra_args: &[&str]) -> (Process, SocketAddr) {
+fn start_openssl_server(scratch: &Scratch, pair: &CertPair, extra_args: &[&str]) -> (Process, SocketAddr) {
     let address = free_address();
     let mut command = Command::new("openssl");
     command
@@ -38,7 +38,7 @@ struct Case {
     member_error: &'static str,
 }
 
-fn cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair) -> Vec<Case> {
+fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair) -> Vec<Case> {
     let hosts = ["127.0.0.1"];
     let sign = |file, usage, years| test_ca.sign(file, "m1", &hosts, usage, years);
     let case = |name, pair, cli_error, member_error| Case {
@@ -120,17 +120,17 @@ fn cli_explains_server_certificate_errors() {
     let test_ca = TestCa::new(scratch.path(), "ca");
     let ca = test_ca.pem.display().to_string();
     let revoked = test_ca.issue_valid("revoked", "m1");
-    for case in cases(&scratch, &test_ca, &revoked) {
+    for case in invalid_server_cases(&scratch, &test_ca, &revoked) {
         // Skip cases that do not apply: the CLI has no CRL or CN allowlist, and checks only the hostname.
         if case.cli_error.is_empty() {
             continue;
         }
-        let (_server, address) = serve(&scratch, &case.pair, case.extra_args);
+        let (_server, address) = start_openssl_server(&scratch, &case.pair, case.extra_args);
         let failed = get(address, &["--ca-file", &ca]);
         assert_eq!(failed.code, 2, "{}: {failed:?}", case.name);
         assert!(failed.stderr.contains(case.cli_error), "{}: {failed:?}", case.name);
     }
-    let (_server, address) = serve(&scratch, &test_ca.issue_valid("good", "m1"), &[]);
+    let (_server, address) = start_openssl_server(&scratch, &test_ca.issue_valid("good", "m1"), &[]);
     let failed = get(address, &[]);
     assert!(failed.stderr.contains("no trusted authority"), "{failed:?}");
     let mut plain = Member::start(&scratch, "plain", &[]);
@@ -146,11 +146,14 @@ fn members_log_peer_certificate_errors() {
     let own = test_ca.issue_valid("own", "m1");
     let revoked = test_ca.issue_valid("revoked", "m1");
     let crl = scratch.join("crl.pem");
-    test_ca.revoke(&crl, &[&revoked]);
-    for (index, case) in cases(&scratch, &test_ca, &revoked).into_iter().enumerate() {
-        let (_server, address) = serve(&scratch, &case.pair, case.extra_args);
+    test_ca.write_crl(&crl, &[&revoked]);
+    for (index, case) in invalid_server_cases(&scratch, &test_ca, &revoked)
+        .into_iter()
+        .enumerate()
+    {
+        let (_server, address) = start_openssl_server(&scratch, &case.pair, case.extra_args);
         let peer_address = free_address();
-        let mut args = flags(&[
+        let mut args = file_flags(&[
             ("peer-cert-file", &own.cert),
             ("peer-key-file", &own.key),
             ("peer-trusted-ca-file", &test_ca.pem),

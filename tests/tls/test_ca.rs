@@ -121,7 +121,7 @@ impl TestCa {
     }
 
     /// Writes a certificate revocation list (CRL).
-    pub(crate) fn revoke(&self, path: &Path, revoked: &[&CertPair]) {
+    pub(crate) fn write_crl(&self, path: &Path, revoked: &[&CertPair]) {
         let temp_path = path.with_extension("fresh");
         fs::write(&temp_path, self.crl(revoked, VALID).pem().unwrap()).unwrap();
         fs::rename(&temp_path, path).unwrap();

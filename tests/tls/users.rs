@@ -2,7 +2,7 @@
 
 use berth_harness::Scratch;
 
-use crate::member::{Member, curl, flags, status};
+use crate::member::{Member, curl, file_flags, status};
 use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
 
 #[test]
@@ -12,7 +12,7 @@ fn certificate_cn_authenticates_the_user() {
     let server = test_ca.issue_valid("server", "server");
     let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID);
     let (root, alice, stranger) = (client("root"), client("alice"), client("stranger"));
-    let mut args = flags(&[
+    let mut args = file_flags(&[
         ("cert-file", &server.cert),
         ("key-file", &server.key),
         ("trusted-ca-file", &test_ca.pem),

@@ -25,11 +25,11 @@ pub(crate) enum CertCommand {
     /// Create a CA: ca.pem and ca-key.pem
     Ca(CaArgs),
     /// Create a server certificate for a store
-    Server(LeafArgs),
+    Server(LeafCertArgs),
     /// Create a client certificate, named after its user
-    Client(LeafArgs),
+    Client(LeafCertArgs),
     /// Create a peer certificate for a cluster member
-    Peer(LeafArgs),
+    Peer(LeafCertArgs),
 }
 
 /// Flags for a CA certificate.
@@ -48,7 +48,7 @@ pub(crate) struct CaArgs {
 
 /// Flags for leaf certificates.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct LeafArgs {
+pub(crate) struct LeafCertArgs {
     /// Common name, also used for the files NAME.pem and NAME-key.pem; defaults to server, client or peer
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,

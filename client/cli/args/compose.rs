@@ -223,7 +223,7 @@ pub(crate) struct ComposePsArgs {
     #[arg(long = "format", value_name = "FORMAT")]
     pub(crate) template: Option<String>,
     /// Filter by state: created, running, paused, restarting, removing, exited or dead
-    #[arg(long, value_name = "STATE", value_parser = STATES)]
+    #[arg(long, value_name = "STATE", value_parser = CONTAINER_STATES)]
     pub(crate) status: Vec<String>,
     /// Filter by state, like --status
     #[arg(long, value_name = "status=STATE")]
@@ -237,7 +237,7 @@ pub(crate) struct ComposePsArgs {
 }
 
 /// The states that a container can be in.
-const STATES: [&str; 7] = [
+const CONTAINER_STATES: [&str; 7] = [
     "created",
     "running",
     "paused",

@@ -4,12 +4,14 @@
 use clap::{Arg, Command};
 
 /// Adds the `BERTH_` prefix to the environment variables of a command and all its subcommands.
-pub(super) fn prefix_command(command: Command) -> Command {
-    command.mut_args(prefix_flag).mut_subcommands(prefix_command)
+pub(super) fn prefix_command_env_vars(command: Command) -> Command {
+    command
+        .mut_args(prefix_flag_env_var)
+        .mut_subcommands(prefix_command_env_vars)
 }
 
 /// Adds the `BERTH_` prefix to the variable name that clap derives for a bare `env`.
-pub(super) fn prefix_flag(flag: Arg) -> Arg {
+pub(super) fn prefix_flag_env_var(flag: Arg) -> Arg {
     let is_bare = |name: &&std::ffi::OsStr| name.eq_ignore_ascii_case(flag.get_id().as_str());
     let Some(name) = flag.get_env().filter(is_bare) else {
         return flag;

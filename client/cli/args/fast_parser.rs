@@ -39,7 +39,7 @@ const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
 /// value.
 pub(crate) fn parser_for(arguments: &[OsString]) -> Command {
     let root = StoreClientFlags::augment_args(GlobalFlags::augment_args(Command::new("berth")));
-    env_vars::prefix_command(with_subcommand(root, arguments))
+    env_vars::prefix_command_env_vars(with_subcommand(root, arguments))
 }
 
 fn with_subcommand(root: Command, arguments: &[OsString]) -> Command {

@@ -137,7 +137,7 @@ pub(crate) enum VolumeCommand {
     /// Create a volume and print its name
     Create(VolumeCreateArgs),
     /// Show details of volumes, as a JSON list
-    Inspect(NamesArgs),
+    Inspect(InspectByNameArgs),
     /// List volumes
     #[command(visible_alias = "list")]
     Ls(ListArgs),
@@ -165,7 +165,7 @@ pub(crate) struct VolumeCreateArgs {
 
 /// Volumes or networks to inspect, by name or ID.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct NamesArgs {
+pub(crate) struct InspectByNameArgs {
     /// Names or ids
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
@@ -227,7 +227,7 @@ pub(crate) enum NetworkCommand {
     /// Disconnect a container from a network
     Disconnect(DisconnectArgs),
     /// Show details of networks, as a JSON list
-    Inspect(NamesArgs),
+    Inspect(InspectByNameArgs),
     /// List networks
     #[command(visible_alias = "list")]
     Ls(ListArgs),

@@ -37,7 +37,7 @@ pub(crate) struct DriverOptions {
 
 impl DriverOptions {
     /// Separates driver options from output formats, so that `-o json` works as in all other commands.
-    pub(crate) fn split(self, output: Output) -> (Vec<String>, Output) {
+    pub(crate) fn split_options_and_format(self, output: Output) -> (Vec<String>, Output) {
         let format = |arg: &String| Format::from_str(arg, false).ok();
         let (formats, options): (Vec<_>, Vec<_>) = self.opt.into_iter().partition(|arg| format(arg).is_some());
         let last = formats.last().and_then(format);

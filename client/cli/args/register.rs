@@ -11,7 +11,7 @@ use berth_sdk::Endpoint;
 use clap::{ArgGroup, Args};
 
 use super::keys::parse_duration;
-use super::servers::layout;
+use super::servers::layout_value_parser;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::is_host;
 
@@ -46,7 +46,7 @@ pub(crate) struct RegisterArgs {
         long,
         env,
         value_name = "LAYOUT[,..]",
-        value_parser = layout(),
+        value_parser = layout_value_parser(),
         value_delimiter = ',',
         default_value = "plain",
         hide_possible_values = true

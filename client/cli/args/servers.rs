@@ -127,7 +127,7 @@ pub(crate) struct StoreFlags {
         env,
         value_name = "N",
         default_value_t = ClientLimits::default().connections,
-        value_parser = at_least_one,
+        value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]
     pub(crate) max_connections: usize,
@@ -137,7 +137,7 @@ pub(crate) struct StoreFlags {
         env,
         value_name = "N",
         default_value_t = ClientLimits::default().connections_per_address,
-        value_parser = at_least_one,
+        value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]
     pub(crate) max_connections_per_address: usize,
@@ -147,7 +147,7 @@ pub(crate) struct StoreFlags {
         env,
         value_name = "N",
         default_value_t = ClientLimits::default().watches,
-        value_parser = at_least_one,
+        value_parser = parse_nonzero_limit,
         help_heading = "Store"
     )]
     pub(crate) max_watches: usize,
@@ -185,7 +185,7 @@ fn parse_memory_budget(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Parses a limit, rejecting 0, which would block all clients.
-fn at_least_one(text: &str) -> Result<usize, String> {
+fn parse_nonzero_limit(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(0) | Err(_) => Err("it must be a number of at least 1".to_owned()),
         Ok(count) => Ok(count),
@@ -344,7 +344,7 @@ pub(crate) struct EngineFlags {
         long,
         env,
         value_name = "LAYOUT[,..]",
-        value_parser = layout(),
+        value_parser = layout_value_parser(),
         value_delimiter = ',',
         default_value = "plain",
         hide_possible_values = true,
@@ -354,7 +354,7 @@ pub(crate) struct EngineFlags {
 }
 
 /// Name, value and help text of each registration layout.
-const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
+const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     ("plain", RegistryLayout::Plain, "PREFIX/NAME/PORT-PROTOCOL with ip:port"),
     (
         "json",
@@ -375,10 +375,10 @@ const LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
 ];
 
 /// A value parser for layouts that also lists them in help and shell completions.
-pub(super) fn layout() -> impl TypedValueParser<Value = RegistryLayout> {
-    let values = LAYOUTS.map(|(name, _, help)| PossibleValue::new(name).help(help));
+pub(super) fn layout_value_parser() -> impl TypedValueParser<Value = RegistryLayout> {
+    let values = REGISTRATION_LAYOUTS.map(|(name, _, help)| PossibleValue::new(name).help(help));
     PossibleValuesParser::new(values).map(|name| {
-        let entry = LAYOUTS.iter().find(|(entry, ..)| *entry == name);
+        let entry = REGISTRATION_LAYOUTS.iter().find(|(entry, ..)| *entry == name);
         entry.map_or(RegistryLayout::Plain, |(_, layout, _)| *layout)
     })
 }

@@ -36,7 +36,7 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     /// The container, and the arguments of ps.
-    pub(crate) fn split(&self) -> (&str, String) {
+    pub(crate) fn container_and_ps_args(&self) -> (&str, String) {
         let (container, arguments) = self
             .words
             .split_first()

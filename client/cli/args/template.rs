@@ -30,10 +30,10 @@ pub(crate) struct TemplateArgs {
     #[arg(long)]
     pub(crate) once: bool,
     /// File mode, such as 0640; defaults to the old file's mode, or 0644
-    #[arg(long, value_name = "MODE", value_parser = mode)]
+    #[arg(long, value_name = "MODE", value_parser = parse_file_mode)]
     pub(crate) mode: Option<u32>,
     /// File owner; defaults to the old file's owner
-    #[arg(long, value_name = "USER[:GROUP]", value_parser = owner)]
+    #[arg(long, value_name = "USER[:GROUP]", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
     /// Debounce: quiet period to wait for after a change, and the maximum total delay
     #[arg(long, value_name = "MIN[:MAX]", value_parser = parse_wait, default_value = "100ms:2s")]
@@ -43,12 +43,12 @@ pub(crate) struct TemplateArgs {
     pub(crate) prefix: String,
     /// A template and its output file, or a confd resource or directory
     #[arg(required = true, value_name = "FILE[:TARGET]", value_parser = parse_template_pair)]
-    pub(crate) templates: Vec<TemplatePair>,
+    pub(crate) templates: Vec<TemplateAndTarget>,
 }
 
 /// A template and its output file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TemplatePair {
+pub(crate) struct TemplateAndTarget {
     pub(crate) file: PathBuf,
     pub(crate) target: Option<PathBuf>,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Owner {
     pub(crate) group: Option<u32>,
 }
 
-fn parse_template_pair(text: &str) -> Result<TemplatePair, &'static str> {
+fn parse_template_pair(text: &str) -> Result<TemplateAndTarget, &'static str> {
     let (file, target) = match text.split_once(':') {
         Some((file, target)) => (file, Some(target)),
         None => (text, None),
@@ -68,18 +68,18 @@ fn parse_template_pair(text: &str) -> Result<TemplatePair, &'static str> {
     if file.is_empty() || target.is_some_and(str::is_empty) {
         return Err("it must be a file, or two with a colon between them");
     }
-    Ok(TemplatePair {
+    Ok(TemplateAndTarget {
         file: PathBuf::from(file),
         target: target.map(PathBuf::from),
     })
 }
 
-fn mode(text: &str) -> Result<u32, &'static str> {
+fn parse_file_mode(text: &str) -> Result<u32, &'static str> {
     let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     mode.ok_or("it must be an octal number such as 0640")
 }
 
-fn owner(text: &str) -> Result<Owner, String> {
+fn parse_owner(text: &str) -> Result<Owner, String> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let not_found = |kind: &str, name: &str| format!("there is no {kind} {name:?}");
     let mut owner = Owner::default();
@@ -115,13 +115,16 @@ mod tests {
         assert_eq!(pair("a:b"), Ok(("a".into(), Some("b".into()))));
         assert_eq!(pair("a"), Ok(("a".into(), None)));
         assert!(pair("a:").is_err() && pair(":b").is_err());
-        assert_eq!((mode("0640"), mode("7777")), (Ok(0o640), Ok(0o7777)));
-        assert!(mode("888").is_err() && mode("17777").is_err());
+        assert_eq!(
+            (parse_file_mode("0640"), parse_file_mode("7777")),
+            (Ok(0o640), Ok(0o7777))
+        );
+        assert!(parse_file_mode("888").is_err() && parse_file_mode("17777").is_err());
         let ids = |user, group| Ok(Owner { user, group });
-        assert_eq!(owner("root"), ids(Some(0), None));
-        assert_eq!(owner("7:8"), ids(Some(7), Some(8)));
-        assert_eq!(owner(":root"), ids(None, Some(0)));
-        assert!(owner("no-such-user").is_err());
+        assert_eq!(parse_owner("root"), ids(Some(0), None));
+        assert_eq!(parse_owner("7:8"), ids(Some(7), Some(8)));
+        assert_eq!(parse_owner(":root"), ids(None, Some(0)));
+        assert!(parse_owner("no-such-user").is_err());
         assert!(
             parse_wait("1s:2s").is_ok()
                 && parse_wait("1s").is_ok()

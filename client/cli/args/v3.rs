@@ -17,7 +17,7 @@ pub(crate) struct V3Flags {
         value_name = "N",
         default_value_t = 0,
         allow_negative_numbers = true,
-        value_parser = number::<i64>,
+        value_parser = parse_decimal_or_hex::<i64>,
         help_heading = "Store"
     )]
     quota_backend_bytes: i64,
@@ -29,10 +29,10 @@ pub(crate) struct V3Flags {
     #[arg(long, env, value_name = "AMOUNT", help_heading = "Store")]
     auto_compaction_retention: Option<String>,
     /// Maximum number of operations in a v3 transaction
-    #[arg(long, env, value_name = "N", default_value_t = 128, value_parser = number::<usize>, help_heading = "Store")]
+    #[arg(long, env, value_name = "N", default_value_t = 128, value_parser = parse_decimal_or_hex::<usize>, help_heading = "Store")]
     max_txn_ops: usize,
     /// Maximum size of a v3 write in bytes; capped at 2 MiB
-    #[arg(long, env, value_name = "N", default_value_t = 3 << 19, value_parser = number::<usize>, help_heading = "Store")]
+    #[arg(long, env, value_name = "N", default_value_t = 3 << 19, value_parser = parse_decimal_or_hex::<usize>, help_heading = "Store")]
     max_request_bytes: usize,
     /// Interval of progress notifications for idle v3 watches that request them
     #[arg(
@@ -108,7 +108,7 @@ impl V3Flags {
 }
 
 /// Parses a decimal or `0x`-prefixed hexadecimal number, as etcd does.
-fn number<T: TryFrom<i128>>(text: &str) -> Result<T, &'static str> {
+fn parse_decimal_or_hex<T: TryFrom<i128>>(text: &str) -> Result<T, &'static str> {
     let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
     let number = i128::from_str_radix(digits, radix).map_err(|_| "it must be a whole number")?;
     T::try_from(number).map_err(|_| "it is out of range")
@@ -130,7 +130,7 @@ mod tests {
         flags: V3Flags,
     }
 
-    fn flags(line: &str) -> V3Flags {
+    fn parse_v3_flags(line: &str) -> V3Flags {
         TestCli::parse_from(format!("store {line}").split_whitespace()).flags
     }
 
@@ -147,20 +147,27 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                flags(&format!("--auto-compaction-retention {line}")).auto_compaction(),
+                parse_v3_flags(&format!("--auto-compaction-retention {line}")).auto_compaction(),
                 expected
             );
         }
-        assert_eq!(flags("").auto_compaction(), Ok(AutoCompaction::Adaptive));
-        let error = flags("--auto-compaction-retention soon").auto_compaction().unwrap_err();
+        assert_eq!(parse_v3_flags("").auto_compaction(), Ok(AutoCompaction::Adaptive));
+        let error = parse_v3_flags("--auto-compaction-retention soon")
+            .auto_compaction()
+            .unwrap_err();
         assert!(error.contains("\"soon\": it must be a time"), "{error}");
     }
 
     #[test]
     fn accepts_limits_that_etcd_accepts() {
-        assert_eq!(flags("").limits(1 << 30), V3Limits::for_memory(1 << 30));
-        assert_eq!(flags("--quota-backend-bytes 0x100").limits(1 << 30).quota_bytes, 256);
-        let limits = flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits(1 << 30);
+        assert_eq!(parse_v3_flags("").limits(1 << 30), V3Limits::for_memory(1 << 30));
+        assert_eq!(
+            parse_v3_flags("--quota-backend-bytes 0x100")
+                .limits(1 << 30)
+                .quota_bytes,
+            256
+        );
+        let limits = parse_v3_flags("--quota-backend-bytes -1 --max-request-bytes 10485760").limits(1 << 30);
         assert_eq!(
             (limits.quota_bytes, limits.request_bytes),
             (u64::MAX, V3Limits::MAX_REQUEST_BYTES)

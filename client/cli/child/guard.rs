@@ -49,7 +49,7 @@ struct Guard {
 /// Entry point of the guard. The arguments are the command; stdin is the socket to the parent process.
 pub(crate) fn run() -> ! {
     let guarded = io::stdin().as_fd().try_clone_to_owned().and_then(|holder| {
-        let outcome = match guard(&holder) {
+        let outcome = match spawn_and_supervise(&holder) {
             Ok(outcome) => outcome,
             Err(error) => GuardReport::NotStarted(error.raw_os_error().unwrap_or(Errno::EIO as i32)),
         };
@@ -62,7 +62,7 @@ pub(crate) fn run() -> ! {
 }
 
 /// Starts the command and supervises it until it exits.
-fn guard(holder: &OwnedFd) -> io::Result<GuardReport> {
+fn spawn_and_supervise(holder: &OwnedFd) -> io::Result<GuardReport> {
     let (input, lease) = receive_stdin_and_lease(holder)?;
     SigSet::all().thread_block()?;
     let sigchld: SigSet = [Signal::SIGCHLD].into_iter().collect();
@@ -128,7 +128,7 @@ impl Guard {
                     self.wait(None, Some(&POLL_INTERVAL));
                 }
                 GuardAction::Wait(None) => self.wait(None, None),
-                GuardAction::Wait(Some(until)) => match until.timer() {
+                GuardAction::Wait(Some(until)) => match until.create_timerfd() {
                     Ok(timer) => self.wait(Some(&timer), None),
                     // The host is out of memory or descriptors.
                     Err(_) => self.wait(None, Some(&POLL_INTERVAL)),
@@ -176,7 +176,7 @@ impl Guard {
         let Ok(signal) = Signal::try_from(number) else {
             return;
         };
-        self.state.signal(signal);
+        self.state.on_signal(signal);
         if !is_sent && let Err(error) = kill(Pid::from_raw(self.command), signal) {
             report(&format!("{signal} could not be forwarded: {error}"));
         }

@@ -6,7 +6,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use tokio::io::unix::AsyncFd;
 
-use crate::boot_time::register;
+use crate::boot_time::register_async_fd;
 
 /// Signals forwarded to the command. All of them terminate a process by default.
 const FORWARDED_SIGNALS: [Signal; 6] = [
@@ -39,7 +39,7 @@ impl Signals {
         let signals: SigSet = FORWARDED_SIGNALS.into_iter().collect();
         signals.thread_block()?;
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
-        Ok(Self(register(SignalFd::with_flags(&signals, flags)?)?))
+        Ok(Self(register_async_fd(SignalFd::with_flags(&signals, flags)?)?))
     }
 
     /// Discards pending signals. A Ctrl-C that ends the command immediately may be read only after its exit.

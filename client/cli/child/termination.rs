@@ -55,7 +55,7 @@ impl TerminationState {
     }
 
     /// Records a signal sent to the command.
-    pub(super) fn signal(&mut self, signal: Signal) {
+    pub(super) fn on_signal(&mut self, signal: Signal) {
         self.is_signalled |= matches!(signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
     }
 
@@ -105,14 +105,14 @@ mod tests {
     const TERM: GuardAction = GuardAction::SignalAll(Signal::SIGTERM);
     const KILL: GuardAction = GuardAction::SignalAll(Signal::SIGKILL);
 
-    fn done(code: u8, is_aborted: bool) -> GuardAction {
+    fn done_action(code: u8, is_aborted: bool) -> GuardAction {
         GuardAction::Done(CommandExit {
             code,
             is_cut: is_aborted,
         })
     }
 
-    fn after_tenths(start: BootTime, tenths: u64) -> BootTime {
+    fn add_tenths_of_second(start: BootTime, tenths: u64) -> BootTime {
         start + Duration::from_millis(100 * tenths)
     }
 
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn command_is_killed_before_its_lease_expires() {
         let start = BootTime::now();
-        let at = |tenths| after_tenths(start, tenths);
+        let at = |tenths| add_tenths_of_second(start, tenths);
         let mut state = with_lease(start);
         assert_eq!(state.next(at(1), false), GuardAction::Wait(Some(at(75))));
         state.set_lease(Lease::new(10, at(30)));
@@ -136,13 +136,13 @@ mod tests {
         assert_eq!(state.next(at(120), false), KILL);
         state.on_exit(137, true);
         assert_eq!(state.next(at(121), false), KILL, "descendants remain");
-        assert_eq!(state.next(at(122), true), done(137, true));
+        assert_eq!(state.next(at(122), true), done_action(137, true));
     }
 
     #[test]
     fn lease_loss_or_holder_exit_terminates_the_command() {
         let start = BootTime::now();
-        let at = |tenths| after_tenths(start, tenths);
+        let at = |tenths| add_tenths_of_second(start, tenths);
         let mut state = with_lease(start);
         state.on_lease_lost(at(10));
         assert_eq!(state.next(at(10), false), TERM);
@@ -162,25 +162,25 @@ mod tests {
     fn descendants_survive_only_a_normal_exit() {
         let start = BootTime::now();
         let mut state = with_lease(start);
-        state.signal(Signal::SIGHUP);
+        state.on_signal(Signal::SIGHUP);
         state.on_exit(0, false);
-        assert_eq!(state.next(start, false), done(0, false), "a server stays");
+        assert_eq!(state.next(start, false), done_action(0, false), "a server stays");
         for signal in [Signal::SIGINT, Signal::SIGTERM] {
             let mut state = with_lease(start);
-            state.signal(signal);
+            state.on_signal(signal);
             assert_eq!(
                 state.next(start, false),
-                GuardAction::Wait(Some(after_tenths(start, 75)))
+                GuardAction::Wait(Some(add_tenths_of_second(start, 75)))
             );
             state.on_exit(3, false);
             assert_eq!(state.next(start, false), TERM);
-            assert_eq!(state.next(start, true), done(3, false));
+            assert_eq!(state.next(start, true), done_action(3, false));
         }
         let mut state = with_lease(start);
         state.on_exit(137, true);
         assert_eq!(state.next(start, false), TERM, "only the shell was killed");
-        state.set_lease(Lease::new(10, after_tenths(start, 30)));
-        assert_eq!(state.next(after_tenths(start, 99), false), TERM);
-        assert_eq!(state.next(after_tenths(start, 100), false), KILL);
+        state.set_lease(Lease::new(10, add_tenths_of_second(start, 30)));
+        assert_eq!(state.next(add_tenths_of_second(start, 99), false), TERM);
+        assert_eq!(state.next(add_tenths_of_second(start, 100), false), KILL);
     }
 }

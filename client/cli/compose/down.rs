@@ -23,7 +23,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
     };
     let plan = Plan::down(&resources, &context.name, context.project.as_ref(), &options);
     PlanExecutor::new(&context.client)
-        .grace(args.timeout)
+        .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
     // A cluster omits an unreachable host's volumes from listings, but inspecting one returns an error that

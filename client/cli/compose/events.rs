@@ -5,26 +5,26 @@ use berth_wire::docker::EventMessage;
 
 use super::ProjectContext;
 use crate::args::{ComposeEventsArgs, GlobalFlags, Output};
-use crate::docker::containers::operations::event;
+use crate::docker::containers::operations::format_event;
 use crate::exit::Outcome;
 use crate::terminal::print_line;
 
 pub(super) async fn events(global: &GlobalFlags, context: &ProjectContext, args: &ComposeEventsArgs) -> Outcome {
     let filters = [
         ("type".to_owned(), "container".to_owned()),
-        ("label".to_owned(), format!("{}={}", names::PROJECT, context.name)),
+        ("label".to_owned(), format!("{}={}", names::PROJECT_LABEL, context.name)),
     ];
     let mut events = context.client.events(&filters).await?;
     while let Some(line) = events.next_line().await? {
         let message: EventMessage = serde_json::from_str(&line)?;
-        let service = message.actor.attributes.get(names::SERVICE);
+        let service = message.actor.attributes.get(names::SERVICE_LABEL);
         if !args.services.is_empty() && !service.is_some_and(|name| args.services.contains(name)) {
             continue;
         }
         if args.json || global.output == Output::Json {
             print_line(&line)?;
         } else {
-            print_line(&event(&message))?;
+            print_line(&format_event(&message))?;
         }
     }
     Ok(0)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use berth_compose::{Call, Plan, Step, Upload};
-use berth_images::{end_archive, pack_text_as};
+use berth_images::{end_archive, pack_text_with_owner};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
 use tokio::task::JoinSet;
 
@@ -74,7 +74,7 @@ impl StepGraph {
     }
 }
 
-fn only_waits(call: &Call) -> bool {
+fn is_wait_step(call: &Call) -> bool {
     matches!(
         call,
         Call::AwaitHealthy(_) | Call::AwaitRunning(_) | Call::AwaitCompleted(_)
@@ -91,12 +91,12 @@ impl PlanExecutor {
     }
 
     /// Sets the seconds between the stop signal and SIGKILL.
-    pub(super) fn grace(self, grace: Option<i64>) -> Self {
+    pub(super) fn with_stop_timeout(self, grace: Option<i64>) -> Self {
         Self { grace, ..self }
     }
 
     /// Sets the signal sent by kill steps.
-    pub(super) fn signal(self, signal: Option<&str>) -> Self {
+    pub(super) fn with_kill_signal(self, signal: Option<&str>) -> Self {
         Self {
             signal: signal.map(ToOwned::to_owned),
             ..self
@@ -121,20 +121,20 @@ impl PlanExecutor {
                 };
                 let step = &graph.steps[index];
                 progress.show_pending(&step.subject, step.call.status_labels().0);
-                in_flight += usize::from(!only_waits(&step.call));
+                in_flight += usize::from(!is_wait_step(&step.call));
                 let (executor, call) = (self.clone(), step.call.clone());
-                running.spawn(async move { (index, executor.call(call).await) });
+                running.spawn(async move { (index, executor.execute_call(call).await) });
             }
             let Some(joined) = running.join_next().await else {
                 break;
             };
             let (index, outcome) = joined?;
             let step = &graph.steps[index];
-            in_flight -= usize::from(!only_waits(&step.call));
+            in_flight -= usize::from(!is_wait_step(&step.call));
             match outcome {
                 Ok(()) => {
                     let mut status = step.call.status_labels().1.to_owned();
-                    if progress.is_drawn() {
+                    if progress.has_progress_bars() {
                         status += &format!("  {:.1}s", started_at.elapsed().as_secs_f32());
                     }
                     progress.set_status(&step.subject, &status);
@@ -158,7 +158,7 @@ impl PlanExecutor {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn call(&self, call: Call) -> Result<(), Failure> {
+    async fn execute_call(&self, call: Call) -> Result<(), Failure> {
         let client = &self.client;
         match call {
             Call::CreateNetwork(network) => drop(client.create_network_of(&network).await?),
@@ -181,7 +181,7 @@ impl PlanExecutor {
             Call::AwaitCompleted(container) => {
                 let code = client.wait(&container, WaitCondition::NotRunning).await?.code().await?;
                 if code != 0 {
-                    return Err(failed(format!("exited with code {code}")));
+                    return Err(failure_from_message(format!("exited with code {code}")));
                 }
             }
             Call::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
@@ -193,11 +193,13 @@ impl PlanExecutor {
 
     /// Copies a file into a container, relative to its root directory.
     pub(super) async fn upload(&self, container: &str, file: &Upload) -> Result<(), Failure> {
-        let number = |id: u64| u32::try_from(id).map_err(|_| failed(format!("{id} is not a valid user or group id")));
+        let number = |id: u64| {
+            u32::try_from(id).map_err(|_| failure_from_message(format!("{id} is not a valid user or group id")))
+        };
         let mut archive = Vec::new();
         let name = file.path.trim_start_matches('/');
         let owner = (number(file.uid)?, number(file.gid)?);
-        pack_text_as(name, &file.text, owner, file.mode, &mut archive)?;
+        pack_text_with_owner(name, &file.text, owner, file.mode, &mut archive)?;
         end_archive(&mut archive)?;
         let archive = std::io::Cursor::new(archive);
         Ok(self.client.put_archive(container, "/", false, archive).await?)
@@ -213,10 +215,10 @@ impl PlanExecutor {
                     if state.exit_code == 0 && !require_check {
                         return Ok(());
                     }
-                    return Err(failed(format!("exited with code {}", state.exit_code)));
+                    return Err(failure_from_message(format!("exited with code {}", state.exit_code)));
                 }
                 None if require_check => {
-                    return Err(failed(
+                    return Err(failure_from_message(
                         "it has no health check, and another service waits for it".to_owned(),
                     ));
                 }
@@ -224,7 +226,7 @@ impl PlanExecutor {
                 Some(health) if health.status == "healthy" => return Ok(()),
                 Some(health) if health.status == "unhealthy" => {
                     let last = health.log.last().map(|entry| entry.output.trim()).unwrap_or_default();
-                    return Err(failed(format!("it is unhealthy: {last}")));
+                    return Err(failure_from_message(format!("it is unhealthy: {last}")));
                 }
                 Some(_) => tokio::time::sleep(HEALTH_POLL_INTERVAL).await,
             }
@@ -232,7 +234,7 @@ impl PlanExecutor {
     }
 }
 
-fn failed(text: String) -> Failure {
+fn failure_from_message(text: String) -> Failure {
     Failure::new(FAILED, anyhow::Error::msg(text))
 }
 

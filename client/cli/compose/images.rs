@@ -17,7 +17,7 @@ use crate::docker::containers::now;
 use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
-use crate::terminal::{note, report};
+use crate::terminal::{eprint_line, report};
 
 /// Maximum concurrent image pulls; the engine limits layer downloads separately.
 const MAX_CONCURRENT_PULLS: usize = 8;
@@ -76,7 +76,7 @@ async fn build_one(
         return Ok(());
     };
     if !overrides.quiet {
-        note(&format!("Building {}", service.name));
+        eprint_line(&format!("Building {}", service.name));
     }
     let mut args = build_args(service, build);
     let context = |(name, text): (&String, &String)| match text.strip_prefix(SERVICE_CONTEXT_PREFIX) {
@@ -160,7 +160,7 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
 
 /// Pulls or builds the services' images; `present` holds the IDs of local ones. Returns true if any was
 /// pulled or built.
-pub(super) async fn prepare(
+pub(super) async fn pull_or_build(
     client: &EngineClient,
     project: &Project,
     services: &[&Service],

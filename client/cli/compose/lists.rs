@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_compose::{Project, is_unknown, names, number_of, service_of};
+use berth_compose::{Project, has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::ContainerSummary;
 
 use super::ProjectContext;
-use super::operations::name_of;
+use super::operations::container_display_name;
 use super::sessions::running_container;
 use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs};
-use crate::docker::containers::{now, width};
+use crate::docker::containers::{column_width_mode, now};
 use crate::docker::output::{self, Width};
 use crate::exit::{Failure, Outcome};
 use crate::format::{Format, Row};
@@ -59,7 +59,7 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
 }
 
 /// The container states to filter by; empty if there is no filter.
-fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
+fn state_filters(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
     let mut states = args.status.clone();
     if let Some(filter) = &args.filter {
         let state = filter.strip_prefix("status=");
@@ -73,39 +73,39 @@ fn states(args: &ComposePsArgs) -> Result<Vec<String>, Failure> {
 pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &ComposePsArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
-    let states = states(args)?;
+    let states = state_filters(args)?;
     let is_selected = |container: &&ContainerSummary| {
         let running = ["running", "paused", "restarting"].contains(&container.state.as_str());
-        let named = args.services.is_empty() || args.services.iter().any(|name| name == service_of(container));
+        let named = args.services.is_empty() || args.services.iter().any(|name| name == service_name_of(container));
         let shown = if states.is_empty() {
-            args.all || running || is_unknown(container)
+            args.all || running || has_unknown_state(container)
         } else {
             states.contains(&container.state)
         };
         named && shown
     };
     let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
-    rows.sort_by_key(|row| (service_of(row), number_of(row)));
+    rows.sort_by_key(|row| (service_name_of(row), replica_number(row)));
     if args.quiet {
         let ids: String = rows.iter().map(|row| format!("{}\n", row.id)).collect();
         print(&ids)?;
         return Ok(0);
     }
     if args.names {
-        let services: BTreeSet<&str> = rows.iter().map(|row| service_of(row)).collect();
+        let services: BTreeSet<&str> = rows.iter().map(|row| service_name_of(row)).collect();
         let lines: String = services.into_iter().map(|name| format!("{name}\n")).collect();
         print(&lines)?;
         return Ok(0);
     }
     let now = now();
-    let width = width(args.no_trunc);
+    let width = column_width_mode(args.no_trunc);
     let shown = |row: &&ContainerSummary| {
         let mut columns = output::container_row(row, width, now);
-        let (health, code) = health_and_code(&row.status);
+        let (health, code) = parse_health_and_exit_code(&row.status);
         columns.extend([
-            ("Name", name_of(row).to_owned()),
+            ("Name", container_display_name(row).to_owned()),
             ("Project", context.name.clone()),
-            ("Service", service_of(row).to_owned()),
+            ("Service", service_name_of(row).to_owned()),
             ("Health", health.to_owned()),
             ("ExitCode", code.to_string()),
         ]);
@@ -130,14 +130,14 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
                     .collect()
             };
             let titles = PS_COLUMNS.map(|(_, title)| title);
-            print(&output::columns(&titles, rows.iter().map(line)))?;
+            print(&output::format_table(&titles, rows.iter().map(line)))?;
         }
     }
     Ok(0)
 }
 
 /// Extracts health and exit code from a status string, as in `(healthy)` or `Exited (1)`.
-fn health_and_code(status: &str) -> (&str, i64) {
+fn parse_health_and_exit_code(status: &str) -> (&str, i64) {
     let inside = status.split_once('(').and_then(|(_, rest)| rest.split_once(')'));
     let inside = inside.map_or("", |(inside, _)| inside);
     let health = inside.strip_prefix("health: ").unwrap_or(inside);
@@ -159,7 +159,7 @@ fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
             "Protocol": port.protocol,
         })
     });
-    fields.insert("ExitCode".to_owned(), health_and_code(&row.status).1.into());
+    fields.insert("ExitCode".to_owned(), parse_health_and_exit_code(&row.status).1.into());
     fields.insert("Publishers".to_owned(), publishers.collect());
     fields.into()
 }
@@ -168,10 +168,11 @@ fn container_json(row: &ContainerSummary, columns: Row) -> serde_json::Value {
 pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args: &ComposeImagesArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
-    let is_selected =
-        |row: &&ContainerSummary| args.services.is_empty() || args.services.iter().any(|name| name == service_of(row));
+    let is_selected = |row: &&ContainerSummary| {
+        args.services.is_empty() || args.services.iter().any(|name| name == service_name_of(row))
+    };
     let mut rows: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
-    rows.sort_by_key(|row| name_of(row).to_owned());
+    rows.sort_by_key(|row| container_display_name(row).to_owned());
     if args.quiet {
         let ids: BTreeSet<&str> = rows
             .iter()
@@ -183,31 +184,31 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
     let (mut lines, mut documents) = (Vec::new(), Vec::new());
     for row in rows {
         let image = context.client.inspect_image(&row.image_id).await?;
-        let name = berth_engine::with_tag(&row.image);
+        let name = berth_engine::normalize_with_tag(&row.image);
         let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, "latest"));
         let platform = format!("{}/{}", image.os, image.architecture);
         documents.push(serde_json::json!({
             "ID": image.id,
-            "ContainerName": name_of(row),
+            "ContainerName": container_display_name(row),
             "Repository": repository,
             "Tag": tag,
             "Platform": platform,
             "Size": image.size,
         }));
         lines.push(vec![
-            name_of(row).to_owned(),
+            container_display_name(row).to_owned(),
             repository.to_owned(),
             tag.to_owned(),
             platform,
-            output::id(&image.id, Width::Short),
-            output::size(image.size),
+            output::format_id(&image.id, Width::Short),
+            output::format_size(image.size),
         ]);
     }
     if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
         print_line(&serde_json::Value::Array(documents).to_string())?;
     } else {
         let titles = ["CONTAINER", "REPOSITORY", "TAG", "PLATFORM", "IMAGE ID", "SIZE"];
-        print(&output::columns(&titles, lines.into_iter()))?;
+        print(&output::format_table(&titles, lines.into_iter()))?;
     }
     Ok(0)
 }
@@ -219,10 +220,10 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
     let mut rows: Vec<&ContainerSummary> = resources
         .containers
         .iter()
-        .filter(|row| row.state == "running" || is_unknown(row))
-        .filter(|row| services.is_empty() || services.iter().any(|name| name == service_of(row)))
+        .filter(|row| row.state == "running" || has_unknown_state(row))
+        .filter(|row| services.is_empty() || services.iter().any(|name| name == service_name_of(row)))
         .collect();
-    rows.sort_by_key(|row| (service_of(row), number_of(row)));
+    rows.sort_by_key(|row| (service_name_of(row), replica_number(row)));
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
     let mut lines = Vec::new();
     for row in rows {
@@ -231,13 +232,13 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
             titles.extend(top.titles);
         }
         for process in top.processes {
-            let mut line = vec![service_of(row).to_owned(), number_of(row).to_string()];
+            let mut line = vec![service_name_of(row).to_owned(), replica_number(row).to_string()];
             line.extend(process);
             lines.push(line);
         }
     }
     let titles: Vec<&str> = titles.iter().map(String::as_str).collect();
-    print(&output::columns(&titles, lines.into_iter()))?;
+    print(&output::format_table(&titles, lines.into_iter()))?;
     Ok(0)
 }
 
@@ -268,18 +269,18 @@ pub(super) async fn port(context: &ProjectContext, args: &ComposePortArgs) -> Ou
 }
 
 /// `berth compose ls`.
-pub(super) async fn projects(global: &GlobalFlags, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
+pub(super) async fn list_projects(global: &GlobalFlags, client: &EngineClient, args: &ProjectsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,
-        filters: vec![("label".to_owned(), names::PROJECT.to_owned())],
+        filters: vec![("label".to_owned(), names::PROJECT_LABEL.to_owned())],
         ..ListOptions::default()
     };
     let mut projects: BTreeMap<String, (BTreeMap<String, usize>, String)> = BTreeMap::new();
     for row in client.list(&options).await? {
         let label = |name: &str| row.labels.get(name).cloned().unwrap_or_default();
-        let (states, files) = projects.entry(label(names::PROJECT)).or_default();
+        let (states, files) = projects.entry(label(names::PROJECT_LABEL)).or_default();
         *states.entry(row.state.clone()).or_default() += 1;
-        *files = label(names::FILES);
+        *files = label(names::CONFIG_FILES_LABEL);
     }
     let status = |states: &BTreeMap<String, usize>| {
         let states: Vec<String> = states
@@ -300,7 +301,7 @@ pub(super) async fn projects(global: &GlobalFlags, client: &EngineClient, args: 
         let lines = projects
             .into_iter()
             .map(|(name, (states, files))| vec![name, status(&states), files]);
-        print(&output::columns(&["NAME", "STATUS", "CONFIG FILES"], lines))?;
+        print(&output::format_table(&["NAME", "STATUS", "CONFIG FILES"], lines))?;
     }
     Ok(0)
 }

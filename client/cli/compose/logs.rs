@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
 
-use berth_compose::{ExistingResources, number_of, service_of};
+use berth_compose::{ExistingResources, replica_number, service_name_of};
 use berth_sdk::{EngineClient, LogsOptions};
 use berth_wire::docker::{ContainerSummary, Stream};
 use tokio::sync::mpsc;
@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 
 use super::ProjectContext;
 use crate::args::ComposeLogsArgs;
-use crate::docker::containers::operations::{parse_time_flag, tail};
+use crate::docker::containers::operations::{parse_tail, parse_time_flag};
 use crate::exit::{Failure, Outcome};
 use crate::progress::ProgressMode;
-use crate::terminal::{note, print};
+use crate::terminal::{eprint_line, print};
 
 /// Capacity of the log line queue; readers block when it is full.
 const LINE_QUEUE_CAPACITY: usize = 256;
@@ -67,7 +67,7 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     let options = LogsOptions {
         follow: args.follow,
         timestamps: args.timestamps,
-        tail: tail(&args.tail)?,
+        tail: parse_tail(&args.tail)?,
         since: parse_time_flag("--since", args.since.as_deref())?,
         until: parse_time_flag("--until", args.until.as_deref())?,
         ..LogsOptions::default()
@@ -102,11 +102,11 @@ fn log_sources(
     prefix: bool,
 ) -> Vec<LogSource> {
     let is_selected = |container: &&ContainerSummary| {
-        services.is_empty() || services.iter().any(|name| name == service_of(container))
+        services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
     let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
-    containers.sort_by_key(|container| (service_of(container), number_of(container)));
-    let name = |container: &ContainerSummary| format!("{}-{}", service_of(container), number_of(container));
+    containers.sort_by_key(|container| (service_name_of(container), replica_number(container)));
+    let name = |container: &ContainerSummary| format!("{}-{}", service_name_of(container), replica_number(container));
     let width = containers
         .iter()
         .map(|container| name(container).len())
@@ -125,7 +125,7 @@ fn log_sources(
         LogSource {
             client: client.clone(),
             id: container.id.clone(),
-            service: service_of(container).to_owned(),
+            service: service_name_of(container).to_owned(),
             prefix,
         }
     };
@@ -136,7 +136,7 @@ fn print_event(event: LogEvent) -> std::io::Result<Option<ServiceExit>> {
     match event {
         LogEvent::Line(line) => print(&line).map(|()| None),
         LogEvent::Exited(exited, name) => {
-            note(&format!("{name} exited with code {}", exited.code));
+            eprint_line(&format!("{name} exited with code {}", exited.code));
             Ok(Some(exited))
         }
     }
@@ -150,7 +150,7 @@ impl LogSource {
             Ok(frames) => frames,
             // Some log drivers do not support reading.
             Err(error) if error.engine_status().is_some() => {
-                note(&format!("{}{error}", self.prefix));
+                eprint_line(&format!("{}{error}", self.prefix));
                 return Ok(());
             }
             Err(error) => return Err(error.into()),

@@ -1,6 +1,6 @@
 //! Compose commands on running services (`pause`, `wait`, `cp`, `stats`), and `version`.
 
-use berth_compose::{DownOptions, ExistingResources, Plan, is_unknown, names, number_of, service_of};
+use berth_compose::{DownOptions, ExistingResources, Plan, has_unknown_state, names, replica_number, service_name_of};
 use berth_sdk::WaitCondition;
 use berth_wire::docker::ContainerSummary;
 use tokio::task::JoinSet;
@@ -12,7 +12,7 @@ use crate::args::{
 };
 use crate::docker::containers::files;
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::{note, print_line};
+use crate::terminal::{eprint_line, print_line};
 
 /// The Docker Compose version that Berth is compatible with. Scripts check it against their minimum.
 const COMPOSE_COMPAT_VERSION: &str = "2.40.3";
@@ -33,17 +33,17 @@ pub(super) fn version(args: &ComposeVersionArgs) -> Outcome {
 }
 
 /// The containers of these services (all if empty), sorted by service and replica number.
-fn containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<&'a ContainerSummary> {
+fn service_containers<'a>(resources: &'a ExistingResources, services: &[String]) -> Vec<&'a ContainerSummary> {
     let is_selected = |container: &&ContainerSummary| {
-        services.is_empty() || services.iter().any(|name| name == service_of(container))
+        services.is_empty() || services.iter().any(|name| name == service_name_of(container))
     };
     let mut containers: Vec<&ContainerSummary> = resources.containers.iter().filter(is_selected).collect();
-    containers.sort_by_key(|container| (service_of(container), number_of(container)));
+    containers.sort_by_key(|container| (service_name_of(container), replica_number(container)));
     containers
 }
 
 /// A container's name without the leading slash.
-pub(super) fn name_of(container: &ContainerSummary) -> &str {
+pub(super) fn container_display_name(container: &ContainerSummary) -> &str {
     let name = container.names.first().unwrap_or(&container.id);
     name.trim_start_matches('/')
 }
@@ -53,16 +53,16 @@ pub(super) async fn pause(context: &ProjectContext, services: &[String], pauses:
     let resources = context.resources().await?;
     context.check_services(services, &resources)?;
     let state = if pauses { "running" } else { "paused" };
-    for container in containers(&resources, services)
+    for container in service_containers(&resources, services)
         .into_iter()
-        .filter(|container| container.state == state || is_unknown(container))
+        .filter(|container| container.state == state || has_unknown_state(container))
     {
         if pauses {
             context.client.pause(&container.id).await?;
-            note(&format!("Container {}: Paused", name_of(container)));
+            eprint_line(&format!("Container {}: Paused", container_display_name(container)));
         } else {
             context.client.unpause(&container.id).await?;
-            note(&format!("Container {}: Unpaused", name_of(container)));
+            eprint_line(&format!("Container {}: Unpaused", container_display_name(container)));
         }
     }
     Ok(0)
@@ -73,9 +73,9 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
     let mut waiting = JoinSet::new();
-    for container in containers(&resources, &args.services) {
+    for container in service_containers(&resources, &args.services) {
         let (client, id) = (context.client.clone(), container.id.clone());
-        let name = name_of(container).to_owned();
+        let name = container_display_name(container).to_owned();
         waiting.spawn(async move {
             let ended = client.wait(&id, WaitCondition::NotRunning).await?;
             Ok::<_, Failure>((name, ended.code().await?))
@@ -86,7 +86,7 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
         return Err(Failure::usage(format!("{services}: there is no container to wait for")));
     };
     let (name, code) = first??;
-    note(&format!("container {name:?} exited with status code {code}"));
+    eprint_line(&format!("container {name:?} exited with status code {code}"));
     if args.down_project {
         let plan = Plan::down(
             &resources,
@@ -111,11 +111,13 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
         }
         context.check_services(&[service.to_owned()], &resources)?;
         let is_own = |container: &&ContainerSummary| {
-            let one_off = container.labels.get(names::ONE_OFF);
+            let one_off = container.labels.get(names::ONE_OFF_LABEL);
             let one_off = one_off.is_some_and(|text| text.eq_ignore_ascii_case("true"));
-            (args.all || !one_off) && args.index.is_none_or(|index| number_of(container) == index)
+            (args.all || !one_off) && args.index.is_none_or(|index| replica_number(container) == index)
         };
-        let own = containers(&resources, &[service.to_owned()]).into_iter().filter(is_own);
+        let own = service_containers(&resources, &[service.to_owned()])
+            .into_iter()
+            .filter(is_own);
         let ids: Vec<String> = own.map(|container| format!("{}:{path}", container.id)).collect();
         if ids.is_empty() {
             return Err(Failure::usage(format!("service {service:?} has no such container")));
@@ -142,7 +144,7 @@ pub(super) async fn copy(global: &GlobalFlags, context: &ProjectContext, args: &
 pub(super) async fn stats(global: &GlobalFlags, context: &ProjectContext, args: ComposeStatsArgs) -> Outcome {
     let resources = context.resources().await?;
     context.check_services(&args.services, &resources)?;
-    let running = containers(&resources, &args.services).into_iter();
+    let running = service_containers(&resources, &args.services).into_iter();
     let running = running.filter(|container| container.state == "running");
     let containers: Vec<String> = running.map(|container| container.id.clone()).collect();
     if containers.is_empty() {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
-use berth_compose::{ExistingResources, OneOff, Project, UpOptions, is_unknown, number_of, service_of};
+use berth_compose::{
+    ExistingResources, OneOffOptions, Project, UpOptions, has_unknown_state, replica_number, service_name_of,
+};
 use berth_sdk::{EngineClient, Size};
 use berth_wire::docker::{ContainerSummary, DetachKeys};
 
@@ -23,10 +25,10 @@ pub(super) fn running_container<'a>(
     let own = resources
         .containers
         .iter()
-        .filter(|container| service_of(container) == service);
-    let running = own.filter(|container| container.state == "running" || is_unknown(container));
-    let matching = running.filter(|container| index.is_none_or(|index| number_of(container) == index));
-    let first = matching.min_by_key(|container| (is_unknown(container), number_of(container)));
+        .filter(|container| service_name_of(container) == service);
+    let running = own.filter(|container| container.state == "running" || has_unknown_state(container));
+    let matching = running.filter(|container| index.is_none_or(|index| replica_number(container) == index));
+    let first = matching.min_by_key(|container| (has_unknown_state(container), replica_number(container)));
     first.ok_or_else(|| match index {
         Some(index) => Failure::usage(format!("service {service:?} has no running container {index}")),
         None => Failure::usage(format!("service {service:?} is not running")),
@@ -69,7 +71,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         .cloned()
         .collect();
     let mut resources = fetch_resources(client, &project.name, Some(project)).await?;
-    if images::prepare(client, project, &[service], &resources.images, &creation_args).await? {
+    if images::pull_or_build(client, project, &[service], &resources.images, &creation_args).await? {
         resources.images = image_ids(client, Some(project)).await?;
     }
     if !args.no_deps && !dependencies.is_empty() {
@@ -83,7 +85,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         .execute(project.plan_networks_and_volumes(&resources, args.service())?)
         .await?;
     resources = fetch_resources(client, &project.name, Some(project)).await?;
-    let (name, mut request) = project.one_off(&resources, one_off(args)?)?;
+    let (name, mut request) = project.one_off(&resources, one_off_container_options(args)?)?;
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
@@ -102,10 +104,10 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     session.interactive = true;
     session.tty = request.config.tty;
     session.more.sig_proxy = true;
-    plain::foreground(client, &created.id, &session, DetachKeys::parse("")?).await
+    plain::run_in_foreground(client, &created.id, &session, DetachKeys::parse("")?).await
 }
 
-fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
+fn one_off_container_options(args: &ComposeRunArgs) -> Result<OneOffOptions, Failure> {
     let line = |text: &String| match text.split_once('=') {
         Some(_) => Some(text.clone()),
         None => std::env::var(text).ok().map(|value| format!("{text}={value}")),
@@ -125,9 +127,9 @@ fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
         }
         Some(_) | None => Ok(text.clone()),
     };
-    Ok(OneOff {
+    Ok(OneOffOptions {
         service: args.service().to_owned(),
-        slug: slug()?,
+        slug: random_name_suffix()?,
         name: args.name.clone(),
         command: args.command().to_vec(),
         entrypoint: entrypoint.transpose()?,
@@ -148,7 +150,7 @@ fn one_off(args: &ComposeRunArgs) -> Result<OneOff, Failure> {
 }
 
 /// Twelve random hex digits that make a one-off container's name unique.
-fn slug() -> std::io::Result<String> {
+fn random_name_suffix() -> std::io::Result<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
     Ok(id.chars().filter(char::is_ascii_hexdigit).take(12).collect())
 }

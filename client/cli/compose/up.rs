@@ -12,7 +12,7 @@ use super::{fetch_resources, image_ids, images};
 use crate::args::{CreateArgs, CreationArgs, ScaleArgs, UpArgs};
 use crate::docker::containers::now;
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::{StopSignals, note};
+use crate::terminal::{StopSignals, eprint_line};
 
 /// `berth compose up`.
 pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) -> Outcome {
@@ -20,7 +20,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
         no_deps: args.no_deps,
         no_start: args.no_start,
         wait: args.wait,
-        ..options(&args.services, &args.making)?
+        ..build_up_options(&args.services, &args.making)?
     };
     if project.services.is_empty() {
         return Err(Failure::usage(
@@ -31,7 +31,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
         project.check_names(std::slice::from_ref(name))?;
     }
     let started_at = now();
-    let executor = PlanExecutor::new(client).grace(args.timeout);
+    let executor = PlanExecutor::new(client).with_stop_timeout(args.timeout);
     let converging = converge(&executor, client, project, &options, &args.making);
     match args.wait_timeout {
         None => converging.await?,
@@ -50,7 +50,7 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
 pub(super) async fn create(client: &EngineClient, project: &Project, args: &CreateArgs) -> Outcome {
     let options = UpOptions {
         no_start: true,
-        ..options(&args.services, &args.making)?
+        ..build_up_options(&args.services, &args.making)?
     };
     converge(&PlanExecutor::new(client), client, project, &options, &args.making).await?;
     Ok(0)
@@ -85,7 +85,7 @@ fn parse_replica_counts(texts: &[String]) -> Result<BTreeMap<String, u32>, Failu
     texts.iter().map(pair).collect()
 }
 
-fn options(services: &[String], args: &CreationArgs) -> Result<UpOptions, Failure> {
+fn build_up_options(services: &[String], args: &CreationArgs) -> Result<UpOptions, Failure> {
     Ok(UpOptions {
         services: services.to_vec(),
         recreate: match (args.force_recreate, args.no_recreate) {
@@ -112,7 +112,7 @@ pub(super) async fn converge(
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let mut resources: ExistingResources = fetch_resources(client, &project.name, Some(project)).await?;
     let services: Vec<&Service> = selected.iter().filter_map(|name| project.services.get(name)).collect();
-    if images::prepare(client, project, &services, &resources.images, args).await? {
+    if images::pull_or_build(client, project, &services, &resources.images, args).await? {
         resources.images = image_ids(client, Some(project)).await?;
     }
     executor.execute(project.up(&resources, options)?).await
@@ -169,8 +169,8 @@ async fn run_attached(
             },
         }
     }
-    note("Stopping the services; Ctrl-C once more kills them");
-    let plan = Plan::on_existing(&resources, Some(project), &[], ContainerAction::Stop);
+    eprint_line("Stopping the services; Ctrl-C once more kills them");
+    let plan = Plan::for_existing_containers(&resources, Some(project), &[], ContainerAction::Stop);
     let stopping = executor.execute(plan);
     tokio::pin!(stopping);
     loop {
@@ -183,7 +183,7 @@ async fn run_attached(
                 return Ok(code);
             }
             _ = signals.next() => {
-                let plan = Plan::on_existing(&resources, Some(project), &[], ContainerAction::Kill);
+                let plan = Plan::for_existing_containers(&resources, Some(project), &[], ContainerAction::Kill);
                 executor.execute(plan).await?;
                 return Ok(exit::INTERRUPTED);
             }

@@ -26,7 +26,7 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
     let tcp = slots.tcp.with_limit(args.max_connections as usize);
     let mut ports = Vec::new();
     for (wanted, listen) in listen_addresses(args)? {
-        for address in config::addresses("--listen", listen)? {
+        for address in config::resolve_addresses("--listen", listen)? {
             let (port, address) = bind(address, wanted.protocol).await?;
             let target = Target {
                 service: wanted.name.clone(),
@@ -46,7 +46,7 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
     }
     let mut metrics = Vec::new();
     if let Some(text) = &args.metrics {
-        for address in config::addresses("--metrics", text)? {
+        for address in config::resolve_addresses("--metrics", text)? {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("--metrics {address}"))?;
             tracing::info!(metrics = %listener.local_addr()?, "serving metrics");

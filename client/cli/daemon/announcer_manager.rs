@@ -11,10 +11,10 @@ use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::args::EngineFlags;
-use crate::daemon::discovery_adapters::EngineConfirmation;
+use crate::daemon::discovery_adapters::RegistrationResultReporter;
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys, engine_url};
 use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
-use berth_discovery::reachability::own_network;
+use berth_discovery::reachability::own_network_namespace_id;
 use berth_wire::registration::Registrations;
 
 /// The list of registered keys, in the engine's data directory.
@@ -79,8 +79,8 @@ impl AnnouncerManager {
         let announcer = Announcer::new(store, &flags.prefix, flags.ttl, advertised, registered)
             .with_fencing(fencing)
             .with_layouts(flags.registry_layout.clone())
-            .with_engine(own_network(), engine.unwrap_or_default())
-            .with_observer(EngineConfirmation(self.confirmations.begin()));
+            .with_engine(own_network_namespace_id(), engine.unwrap_or_default())
+            .with_observer(RegistrationResultReporter(self.confirmations.attach_announcer()));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
         *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));

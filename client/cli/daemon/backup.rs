@@ -12,10 +12,10 @@ use berth_sdk::{BackupStream, SdkError};
 use crate::args::{BackupArgs, Output, RestoreArgs};
 use crate::exit::{FAILED, Failure, Outcome, store_failure};
 use crate::keys::kv::Session;
-use crate::terminal::{note, print};
+use crate::terminal::{eprint_line, print};
 
 /// Bytes written between syncs. One large sync at the end would stall the log of a member on the same disk.
-const SYNC_BYTES: u64 = 4 << 20;
+const FSYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// Extracts the message from the JSON error of a rejected backup request.
 fn backup_error(error: SdkError) -> Failure {
@@ -59,7 +59,7 @@ async fn download(mut stream: BackupStream, temp_file: &TemporaryFile) -> anyhow
         check.push(&chunk)?;
         (&temp_file.file).write_all(&chunk)?;
         bytes += chunk.len() as u64;
-        if bytes - synced >= SYNC_BYTES {
+        if bytes - synced >= FSYNC_INTERVAL_BYTES {
             temp_file.file.sync_data()?;
             synced = bytes;
         }
@@ -72,7 +72,7 @@ fn format_summary(output: Output, header: &BackupHeader, bytes: u64, file: &Path
         Output::Text => format!(
             "{}: {}, {bytes} bytes, of cluster {}\n",
             file.display(),
-            contents(header),
+            describe_contents(header),
             header.cluster
         ),
         Output::Json => {
@@ -84,7 +84,7 @@ fn format_summary(output: Output, header: &BackupHeader, bytes: u64, file: &Path
 }
 
 /// Describes a backup's v2 and v3 contents.
-fn contents(header: &BackupHeader) -> String {
+fn describe_contents(header: &BackupHeader) -> String {
     let v2 = format!("{} keys and directories at index {}", header.nodes, header.index);
     let v3 = format!("{} keys of v3 at revision {}", header.v3_keys, header.revision);
     match (header.revision > 1, header.nodes > 0) {
@@ -160,7 +160,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         )
     };
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
-    warn_about_gaps(&restored, &options, is_host_data_dir);
+    warn_about_incomplete_restore(&restored, &options, is_host_data_dir);
     let text = match output {
         Output::Text => format!(
             "{}: member {:x} ({}) of the new cluster {:x}, {}\nNext: {next}\n",
@@ -168,7 +168,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
             restored.member,
             options.name,
             restored.cluster,
-            contents(&restored.header)
+            describe_contents(&restored.header)
         ),
         Output::Json => format!(
             "{}\n",
@@ -188,16 +188,22 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
 }
 
 /// Says what a restore has left out or could not check.
-fn warn_about_gaps(restored: &berth_node::RestoredMember, options: &RestoreOptions, is_host_data_dir: bool) {
+fn warn_about_incomplete_restore(
+    restored: &berth_node::RestoredMember,
+    options: &RestoreOptions,
+    is_host_data_dir: bool,
+) {
     if restored.header.encrypted && options.ca_keys.is_none() {
-        note("the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster");
+        eprint_line(
+            "the records of hosts and containers are encrypted and were left out: they need a member's DATA/cluster",
+        );
     } else if restored.header.encrypted && !is_host_data_dir {
-        note(
+        eprint_line(
             "the records of hosts and containers are valid only in DATA/store, with that host's own DATA/cluster beside it",
         );
     }
     if options.skip_hash_check && restored.header.id.is_empty() {
-        note(
+        eprint_line(
             "a database without a checksum is checked for missing records, but a changed byte in a key or value cannot be found",
         );
     }

@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_engine::{StartGate, Verdict};
+use berth_engine::{StartDecision, StartGate};
 use tokio::sync::watch;
 
 use crate::args::EngineArgs;
 
 /// Returns a gate that blocks all container starts for a cleanup-only engine, otherwise `None`.
-pub(super) fn gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
+pub(super) fn cleanup_only_start_gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));
     (args.engine.stop_containers && args.until_stdin_ends && has_no_input)
@@ -23,11 +23,11 @@ pub(super) fn gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
 struct DenyAllGate(watch::Sender<BTreeMap<String, Duration>>);
 
 impl StartGate for DenyAllGate {
-    fn hold(&self, _: &str) -> Option<Verdict> {
+    fn defer_start(&self, _: &str) -> Option<StartDecision> {
         Some(Box::pin(std::future::ready(false)))
     }
 
-    fn resumes(&self, _: &str, _: bool, _: bool) -> bool {
+    fn should_resume(&self, _: &str, _: bool, _: bool) -> bool {
         false
     }
 
@@ -35,23 +35,23 @@ impl StartGate for DenyAllGate {
         false
     }
 
-    fn is_needed(&self, _: &str) -> bool {
+    fn is_protected_from_prune(&self, _: &str) -> bool {
         false
     }
 
-    fn is_leaving(&self, _: &str) -> bool {
+    fn is_moving_away(&self, _: &str) -> bool {
         false
     }
 
-    fn changed(&self, _: &str) {}
+    fn on_container_changed(&self, _: &str) {}
 
-    fn passed(&self, _: &str) {}
+    fn on_start_decided(&self, _: &str) {}
 
-    fn deadline(&self, _: &str) -> Option<Duration> {
+    fn fencing_deadline(&self, _: &str) -> Option<Duration> {
         None
     }
 
-    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+    fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
         self.0.subscribe()
     }
 }

@@ -64,14 +64,14 @@ impl FlagStyle {
 }
 
 /// Resolves listen addresses and splits them into plaintext and TLS.
-pub(crate) fn plain_and_secure(
+pub(crate) fn resolve_plain_and_tls_addresses(
     flag: &str,
     list: &[String],
     has_certificate: bool,
 ) -> anyhow::Result<(Vec<SocketAddr>, Vec<SocketAddr>)> {
     let (mut plain, mut secure) = (Vec::new(), Vec::new());
     for text in list.iter().filter(|text| !text.trim().is_empty()) {
-        let resolved = addresses(flag, text)?;
+        let resolved = resolve_addresses(flag, text)?;
         if is_secure(text, has_certificate) {
             secure.extend(resolved);
         } else {
@@ -93,16 +93,16 @@ fn client_limits(flags: &StoreFlags) -> ClientLimits {
 }
 
 /// Builds a store's configuration.
-pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> anyhow::Result<NodeConfig> {
+pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> anyhow::Result<NodeConfig> {
     let (client_tls, peer_tls) = flags.tls.client_and_peer()?;
     let (flag, has_certificate) = (names.flag("listen-client"), client_tls.has_certificate());
-    let (client_listen, client_secure) = plain_and_secure(&flag, &flags.listen_client, has_certificate)?;
+    let (client_listen, client_secure) = resolve_plain_and_tls_addresses(&flag, &flags.listen_client, has_certificate)?;
     if client_listen.is_empty() && client_secure.is_empty() {
         bail!("{flag}: an address is needed");
     }
     let mut peer_listen = Vec::new();
     for text in flags.listen_peer.split(',').filter(|text| !text.trim().is_empty()) {
-        peer_listen.extend(addresses(&names.flag("listen-peer"), text)?);
+        peer_listen.extend(resolve_addresses(&names.flag("listen-peer"), text)?);
     }
     validate_raft_timing(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
     let initial_cluster = match &flags.initial_cluster {
@@ -123,7 +123,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
             .settings(ListenerKind::Peers, data_dir)
             .map_err(anyhow::Error::msg)?,
     };
-    let cors = cors(&flags.cors);
+    let cors = parse_cors_origins(&flags.cors);
     check_cors("--cors", &cors)?;
     Ok(NodeConfig {
         name: flags.name.clone(),
@@ -135,14 +135,14 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
         initial_cluster,
         discovery: flags.discovery.clone().filter(|url| !url.is_empty()),
         discovery_proxy: flags.discovery_proxy.clone().filter(|address| !address.is_empty()),
-        discovery_srv: srv(flags),
+        discovery_srv: srv_discovery_settings(flags),
         force_new_cluster: flags.force_new_cluster,
         snapshot_count: flags.snapshot_count,
         heartbeat: Duration::from_millis(flags.heartbeat_interval),
         election_timeout: Duration::from_millis(flags.election_timeout),
         cors,
         host_whitelist: flags.host_whitelist.clone(),
-        metrics_listen: metrics_listen(&names.flag("listen-metrics"), &flags.listen_metrics)?,
+        metrics_listen: resolve_metrics_addresses(&names.flag("listen-metrics"), &flags.listen_metrics)?,
         clients: client_limits(flags),
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
@@ -153,7 +153,7 @@ pub(crate) fn node(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> any
 }
 
 /// The SRV discovery settings, the cluster token, and whether the cluster already exists.
-fn srv(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
+fn srv_discovery_settings(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
     let domain = flags.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
     let discovery = SrvDiscovery {
         domain,
@@ -174,7 +174,7 @@ pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
 }
 
 /// Splits a comma-separated list of CORS origins.
-fn cors(text: &str) -> Vec<String> {
+fn parse_cors_origins(text: &str) -> Vec<String> {
     let origins = text.split(',').map(str::trim);
     origins.filter(|origin| !origin.is_empty()).map(str::to_owned).collect()
 }
@@ -201,7 +201,7 @@ pub(crate) fn has_ipv6() -> bool {
 }
 
 /// Resolves `HOST:PORT`, or a URL as in etcd's flags.
-pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
+pub(crate) fn resolve_addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr>> {
     let text = text.trim();
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let plain = rest.unwrap_or(text).trim_end_matches('/');
@@ -223,18 +223,22 @@ pub(crate) fn addresses(flag: &str, text: &str) -> anyhow::Result<Vec<SocketAddr
 }
 
 /// Resolves the comma-separated metrics addresses, each with whether it uses https.
-fn metrics_listen(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAddr, bool)>> {
+fn resolve_metrics_addresses(flag: &str, lists: &[String]) -> anyhow::Result<Vec<(SocketAddr, bool)>> {
     let texts = lists.iter().flat_map(|list| list.split(','));
     let mut resolved = Vec::new();
     for text in texts.filter(|text| !text.trim().is_empty()) {
         let secure = is_secure(text, false);
-        resolved.extend(addresses(flag, text)?.into_iter().map(|address| (address, secure)));
+        resolved.extend(
+            resolve_addresses(flag, text)?
+                .into_iter()
+                .map(|address| (address, secure)),
+        );
     }
     Ok(resolved)
 }
 
 /// Builds the Engine API configuration.
-pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
+pub(crate) fn build_api_config(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
     let socket = socket_path(global, flags);
     if !socket.starts_with('/') {
         bail!("--socket {:?}: it must be an absolute path", flags.socket);
@@ -242,8 +246,8 @@ pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<A
     Ok(ApiConfig {
         socket: PathBuf::from(socket),
         socket_group: flags.socket_group.clone(),
-        tcp: tcp(global, flags)?,
-        front: front_user(flags)?,
+        tcp: build_tcp_config(global, flags)?,
+        front: resolve_frontend_user(flags)?,
         version: VERSION.to_owned(),
         git_commit: option_env!("BERTH_GIT_COMMIT").unwrap_or_default().to_owned(),
         hosts: None,
@@ -251,10 +255,10 @@ pub(crate) fn api(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<A
 }
 
 /// Builds an engine's configuration.
-pub(crate) fn engine(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<EngineConfig> {
+pub(crate) fn build_engine_config(flags: &EngineFlags, data_dir: &Path) -> anyhow::Result<EngineConfig> {
     Ok(EngineConfig {
-        data_dir: absolute(data_dir)?,
-        run_dir: absolute(&flags.run_dir)?,
+        data_dir: absolute_path(data_dir)?,
+        run_dir: absolute_path(&flags.run_dir)?,
         executable: executable()?,
         bridge: flags.bridge.clone(),
         subnet: flags.subnet.clone(),
@@ -281,7 +285,7 @@ fn socket_path<'a>(global: &'a GlobalFlags, flags: &'a EngineFlags) -> &'a str {
 }
 
 /// The user of the unprivileged front-end process.
-fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
+fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
     if !flags.privilege_split {
         return Ok(None);
     }
@@ -308,7 +312,7 @@ fn front_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
 }
 
 /// The engine's TCP listeners: --listen, plus --host if given on the command line, as in dockerd.
-fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
+fn build_tcp_config(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
     let mut texts: Vec<&str> = flags.listen.iter().map(String::as_str).collect();
     if global.host_typed && !global.host.starts_with("unix://") {
         texts.push(&global.host);
@@ -318,7 +322,7 @@ fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpCo
         let Some(address) = text.strip_prefix("tcp://") else {
             bail!("--listen {text:?}: it must be tcp://HOST:PORT; the unix socket is that of --socket");
         };
-        listen.extend(addresses("--listen", address)?);
+        listen.extend(resolve_addresses("--listen", address)?);
     }
     if listen.is_empty() {
         if flags.tlscrl.is_some() {
@@ -339,7 +343,7 @@ fn tcp(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpCo
 }
 
 /// Makes a path absolute, because mounts and sockets outlive this process's working directory.
-fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+fn absolute_path(path: &Path) -> anyhow::Result<PathBuf> {
     std::path::absolute(path).with_context(|| path.display().to_string())
 }
 
@@ -359,7 +363,7 @@ mod tests {
 
     #[test]
     fn parses_listen_addresses() {
-        let check = |text: &str| match addresses("--listen-client", text) {
+        let check = |text: &str| match resolve_addresses("--listen-client", text) {
             Ok(resolved) => format!("{resolved:?}"),
             Err(error) => error.to_string(),
         };

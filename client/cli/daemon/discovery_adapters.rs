@@ -10,15 +10,15 @@ use tokio::sync::watch;
 
 /// Reports the announcer's results to the engine.
 #[derive(Debug)]
-pub(crate) struct EngineConfirmation(pub(crate) Confirmation);
+pub(crate) struct RegistrationResultReporter(pub(crate) Confirmation);
 
-impl SyncObserver for EngineConfirmation {
+impl SyncObserver for RegistrationResultReporter {
     fn on_synced(&self, containers: Registrations) {
-        self.0.applied(containers);
+        self.0.report_applied(containers);
     }
 
     fn on_sync_failed(&self, containers: Registrations) {
-        self.0.failed(containers);
+        self.0.report_store_unavailable(containers);
     }
 }
 

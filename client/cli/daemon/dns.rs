@@ -47,7 +47,7 @@ pub(crate) async fn listen(flags: &DnsFlags, use_default: bool) -> anyhow::Resul
     let texts = texts.filter(|text| !text.trim().is_empty());
     let mut addresses = BTreeSet::new();
     for text in texts {
-        addresses.extend(config::addresses("--listen-dns", text)?);
+        addresses.extend(config::resolve_addresses("--listen-dns", text)?);
     }
     if zone.is_none() && !addresses.is_empty() {
         bail!("--listen-dns: there are no names without a --dns-suffix");
@@ -86,7 +86,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<(UdpSocket, TcpListener)> {
 mod tests {
     use super::*;
 
-    fn flags(address: Option<&str>, suffix: &str) -> DnsFlags {
+    fn dns_flags(address: Option<&str>, suffix: &str) -> DnsFlags {
         DnsFlags {
             listen_dns: address.map(|address| vec![address.to_owned()]),
             dns_suffix: suffix.to_owned(),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     async fn listen_error(address: &str, suffix: &str) -> String {
-        let bound = listen(&flags(Some(address), suffix), true).await;
+        let bound = listen(&dns_flags(Some(address), suffix), true).await;
         format!("{:#}", bound.expect_err("listen should fail"))
     }
 
@@ -112,7 +112,7 @@ mod tests {
         drop(udp);
         assert!(listen_error("127.0.0.1:0", "").await.contains("--dns-suffix"));
         for (address, use_default) in [(Some(""), true), (None, false)] {
-            let none = listen(&flags(address, "berth"), use_default).await;
+            let none = listen(&dns_flags(address, "berth"), use_default).await;
             assert!(none.expect("nothing to bind").is_empty());
         }
     }

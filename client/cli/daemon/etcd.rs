@@ -45,17 +45,17 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
             return code;
         }
     };
-    log::to_stderr_at(settings.level);
+    log::init_stderr_with_level(settings.level);
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
     let Settings { mut node, fallback, .. } = settings;
     use_dual_stack(&mut node);
-    match serve::member(node) {
+    match serve::run_member_blocking(node) {
         Ok(()) => 0,
         Err(error) if fallback.is_some() && serve::is_discovery_full(&error) => {
             tracing::warn!("{error:#}: continuing as a gateway to it (--discovery-fallback proxy)");
-            exit_code(fallback.map_or(Ok(()), serve::gateway))
+            exit_code(fallback.map_or(Ok(()), serve::run_gateway_blocking))
         }
         Err(error) => {
             tracing::error!("{error:#}");
@@ -83,11 +83,11 @@ fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Leve
 }
 
 fn run_gateway(parsed: &ParsedFlags, (settings, level): (ProxyConfig, log::Level)) -> u8 {
-    log::to_stderr_at(level);
+    log::init_stderr_with_level(level);
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
-    exit_code(serve::gateway(settings))
+    exit_code(serve::run_gateway_blocking(settings))
 }
 
 fn exit_code(result: anyhow::Result<()>) -> u8 {
@@ -151,7 +151,11 @@ struct Settings {
 
 /// The gateway configuration to use if discovery finds the cluster full. Flags that are invalid for a gateway
 /// are an error only if `--discovery-fallback` was given explicitly.
-fn fallback(parsed: &ParsedFlags, flags: &StoreFlags, data_dir: &Path) -> Result<Option<ProxyConfig>, FlagError> {
+fn discovery_fallback_config(
+    parsed: &ParsedFlags,
+    flags: &StoreFlags,
+    data_dir: &Path,
+) -> Result<Option<ProxyConfig>, FlagError> {
     if !is_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
         return Ok(None);
     }
@@ -164,18 +168,18 @@ fn fallback(parsed: &ParsedFlags, flags: &StoreFlags, data_dir: &Path) -> Result
 /// Builds the settings, running all validation that does not need to bind a port.
 fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     let data_dir = data_dir(parsed);
-    let mut flags: StoreFlags = parsed.flags()?;
+    let mut flags: StoreFlags = parsed.to_clap_flags()?;
     let level = log_level(parsed)?;
-    let fallback = fallback(parsed, &flags, &data_dir)?;
-    let clients = Urls::clients(parsed, &flags)?;
-    let peers = Urls::peers(parsed, &flags)?;
+    let fallback = discovery_fallback_config(parsed, &flags, &data_dir)?;
+    let clients = Urls::for_clients(parsed, &flags)?;
+    let peers = Urls::for_peers(parsed, &flags)?;
     if let Some(text) = parsed.get("listen-metrics-urls").filter(|text| !text.is_empty()) {
-        urls::list("listen-metrics-urls", text)?;
+        urls::parse_url_list("listen-metrics-urls", text)?;
     }
     let initial_cluster = if has_member(&data_dir)? {
         None
     } else {
-        cluster(parsed, &flags, &peers)?
+        parse_initial_cluster(parsed, &flags, &peers)?
     };
     let mut named = initial_cluster.iter().flat_map(|initial| &initial.members);
     let own = named.rfind(|member| member.name == flags.name);
@@ -185,7 +189,7 @@ fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     flags.listen_peer = peers.listen.join(",");
     // `--initial-cluster` was already parsed above, by etcd's rules.
     flags.initial_cluster = None;
-    let node = config::node(&flags, &data_dir, FlagStyle::Etcd);
+    let node = config::build_node_config(&flags, &data_dir, FlagStyle::Etcd);
     let node = node.map_err(|error| config_error(format!("{error:#}")))?;
     Ok(Settings {
         node: NodeConfig {
@@ -243,7 +247,11 @@ fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
 }
 
 /// The initial cluster membership; `None` for a single member.
-fn cluster(parsed: &ParsedFlags, flags: &StoreFlags, peers: &Urls) -> Result<Option<InitialCluster>, FlagError> {
+fn parse_initial_cluster(
+    parsed: &ParsedFlags,
+    flags: &StoreFlags,
+    peers: &Urls,
+) -> Result<Option<InitialCluster>, FlagError> {
     let (name, existing) = (&flags.name, flags.initial_cluster_state == "existing");
     let Some(text) = parsed.get("initial-cluster").filter(|cluster| !cluster.is_empty()) else {
         if existing && !is_set(parsed, "discovery-srv") {
@@ -256,13 +264,14 @@ fn cluster(parsed: &ParsedFlags, flags: &StoreFlags, peers: &Urls) -> Result<Opt
     let pairs = pairs.collect::<Vec<_>>().join(",");
     let members = InitialCluster::parse(&pairs).map_err(|error| config_error(error.to_string()))?;
     for url in members.iter().flat_map(|member| &member.peer_urls) {
-        urls::check("--initial-cluster", url)?;
+        urls::validate_url("--initial-cluster", url)?;
     }
     let own = members.iter().find(|member| member.name == *name);
     let own: &[String] = own.map_or(&[], |member| &member.peer_urls);
     let is_explicit = parsed.get("initial-advertise-peer-urls").is_some() || parsed.get("peer-addr").is_some();
     // In a multi-member cluster, the peer URLs default to this member's entry in `--initial-cluster`.
-    let urls_match = peers.advertises(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
+    let urls_match =
+        peers.matches_advertised(own, is_explicit) || (!is_explicit && members.len() > 1 && !own.is_empty());
     if !urls_match {
         return Err(config_error(format!(
             "--initial-cluster must include {name}={} given --initial-advertise-peer-urls={}",

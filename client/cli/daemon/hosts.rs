@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
-use berth_engine::{FetchedImage, ImageSource, StartGate, Verdict};
+use berth_engine::{FetchedImage, ImageSource, StartDecision, StartGate};
 use berth_node::{HostPage, HostPages};
 use berth_sdk::EtcdClient;
 use tokio::sync::watch;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::args::DevArgs;
 use crate::daemon::announcer_manager::AnnouncerManager;
 use crate::daemon::config;
-use crate::daemon::process_store::ProcessStore;
+use crate::daemon::process_store::InProcessStore;
 use crate::daemon::tls::{self, ListenerKind};
 use crate::docker::system::VERSION;
 use berth_discovery::announce::{hostname, services_directory};
@@ -24,7 +24,7 @@ use berth_discovery::announce::{hostname, services_directory};
 /// A host's store, either standalone or part of a cluster.
 #[derive(Debug)]
 pub(crate) struct HostStore {
-    process_store: Arc<ProcessStore>,
+    process_store: Arc<InProcessStore>,
     cluster: Arc<Cluster>,
     /// A store client, which works whether this host runs a member or a gateway.
     pub(crate) client: EtcdClient,
@@ -33,7 +33,7 @@ pub(crate) struct HostStore {
 impl HostStore {
     /// Starts the store in its last recorded role.
     pub(crate) async fn start(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
-        let labels = labels(&args.label)?;
+        let labels = parse_host_labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
         if args.data_dir.join("member").exists() && !store_dir.exists() {
             let data_dir = args.data_dir.display();
@@ -48,15 +48,18 @@ impl HostStore {
         let (role, is_duplicate) = match &own {
             None => (StoreRole::Standalone, false),
             Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Stopped, true),
-            Some(own) => (berth_cluster::role_of(&args.data_dir, own, &odd_voters), false),
+            Some(own) => (
+                berth_cluster::startup_store_role(&args.data_dir, own, &odd_voters),
+                false,
+            ),
         };
         let socket = (
             api.socket.with_file_name(berth_wire::cluster::SOCKET),
             api.socket_group.clone(),
         );
-        let pages = Arc::new(ClusterPages::default());
+        let pages = Arc::new(ClusterWebUiPages::default());
         let host_pages = Arc::clone(&pages) as Arc<dyn HostPages>;
-        let process_store = Arc::new(ProcessStore::new(
+        let process_store = Arc::new(InProcessStore::new(
             args.store.clone(),
             store_dir.clone(),
             socket,
@@ -105,12 +108,12 @@ impl HostStore {
     }
 
     /// The cluster's container registration settings; `None` on a standalone host.
-    pub(crate) fn advertised(&self) -> Option<ClusterRegistration> {
-        self.cluster.advertised()
+    pub(crate) fn registration_settings(&self) -> Option<ClusterRegistration> {
+        self.cluster.registration_settings()
     }
 
     /// The start gate that blocks containers which may have been rescheduled while the engine was down.
-    pub(crate) fn gate(&self) -> Arc<dyn StartGate> {
+    pub(crate) fn container_start_gate(&self) -> Arc<dyn StartGate> {
         Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
     }
 
@@ -130,7 +133,7 @@ impl HostStore {
     }
 }
 
-fn labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+fn parse_host_labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let labels = args.iter().filter(|arg| !arg.is_empty()).map(|arg| {
         let (name, value) = arg
             .split_once('=')
@@ -143,9 +146,9 @@ fn labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
 
 /// Supplies host data to the store's web UI once the cluster is initialized.
 #[derive(Debug, Default)]
-struct ClusterPages(OnceLock<Weak<Cluster>>);
+struct ClusterWebUiPages(OnceLock<Weak<Cluster>>);
 
-impl HostPages for ClusterPages {
+impl HostPages for ClusterWebUiPages {
     fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a> {
         let cluster = self.0.get().and_then(Weak::upgrade);
         Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets).await })
@@ -156,40 +159,40 @@ impl HostPages for ClusterPages {
 struct ClusterStartGate(Arc<Cluster>);
 
 impl StartGate for ClusterStartGate {
-    fn hold(&self, id: &str) -> Option<Verdict> {
-        self.0.delay_start(id).map(|verdict| Box::pin(verdict) as Verdict)
+    fn defer_start(&self, id: &str) -> Option<StartDecision> {
+        self.0.delay_start(id).map(|verdict| Box::pin(verdict) as StartDecision)
     }
 
-    fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+    fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         self.0.should_resume(id, was_interrupted, has_policy)
     }
 
     fn is_placed(&self, id: &str) -> bool {
-        self.0.is_placed(id)
+        self.0.is_cluster_managed(id)
     }
 
-    fn is_needed(&self, id: &str) -> bool {
-        self.0.is_needed(id)
+    fn is_protected_from_prune(&self, id: &str) -> bool {
+        self.0.is_moving_or_starting(id)
     }
 
-    fn is_leaving(&self, id: &str) -> bool {
-        self.0.is_leaving(id)
+    fn is_moving_away(&self, id: &str) -> bool {
+        self.0.is_stopping_for_move(id)
     }
 
-    fn changed(&self, id: &str) {
+    fn on_container_changed(&self, id: &str) {
         self.0.on_container_changed(id);
     }
 
-    fn passed(&self, id: &str) {
+    fn on_start_decided(&self, id: &str) {
         self.0.finish_delayed_start(id);
     }
 
-    fn deadline(&self, id: &str) -> Option<Duration> {
-        self.0.deadline(id)
+    fn fencing_deadline(&self, id: &str) -> Option<Duration> {
+        self.0.fencing_deadline(id)
     }
 
-    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
-        self.0.deadlines()
+    fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+        self.0.watch_fencing_deadlines()
     }
 }
 

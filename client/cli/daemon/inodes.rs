@@ -11,7 +11,7 @@ use nix::sys::statvfs::statvfs;
 static WATCHED_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Registers a directory that this process writes to; it need not exist yet.
-pub(crate) fn watch(directory: &Path) {
+pub(crate) fn register_written_dir(directory: &Path) {
     let mut written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     written.push(directory.to_owned());
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, Target, proxy_link};
 use berth_discovery::announce::services_directory;
-use berth_discovery::services::{SharedServices, follow};
+use berth_discovery::services::{SharedServices, sync_service_cache};
 use berth_engine::{Protocol, RelaySocket, ServicePort, Services, SlotPool, relay_port};
 use berth_sdk::EtcdClient;
 use tokio::task::JoinSet;
@@ -24,14 +24,14 @@ const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Resolves an engine's container links to the services registered in the store.
 #[derive(Debug)]
-pub(crate) struct StoreLinks {
+pub(crate) struct StoreLinkResolver {
     store: EtcdClient,
     services: SharedServices,
     /// Task that watches the store, started on the first link unless the cache is updated elsewhere.
     watcher: OnceLock<JoinSet<()>>,
 }
 
-impl StoreLinks {
+impl StoreLinkResolver {
     /// Uses the externally updated service cache if one is given, otherwise creates its own.
     pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServices>) -> Self {
         let follower = match &followed {
@@ -51,19 +51,19 @@ impl StoreLinks {
     }
 
     /// Starts watching the store if needed. Must be called within a Tokio runtime.
-    fn follow(&self) {
+    fn ensure_store_watcher(&self) {
         self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();
-            follower.spawn(follow(self.store.clone(), self.services.clone()));
+            follower.spawn(sync_service_cache(self.store.clone(), self.services.clone()));
             follower
         });
     }
 }
 
-impl Services for StoreLinks {
+impl Services for StoreLinkResolver {
     fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async {
-            self.follow();
+            self.ensure_store_watcher();
             let mut changes = self.services.changes();
             let listed = async {
                 while self.services.inspect(|services| services.is_none()) && changes.changed().await.is_ok() {}
@@ -105,7 +105,7 @@ impl Services for StoreLinks {
             connect: INSTANCE_WAIT_TIMEOUT,
             drain: DRAIN_TIMEOUT,
         };
-        self.follow();
+        self.ensure_store_watcher();
         let listen = format!("{}:{}", port.address, port.port);
         let service = target.service.clone();
         let route = Route::new(self.services.clone(), target, listen, timeouts, slots);

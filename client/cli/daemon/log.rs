@@ -36,12 +36,12 @@ impl Level {
 }
 
 /// Initializes logging to standard error. An invalid filter is reported and the default used.
-pub(crate) fn to_stderr() {
-    to_stderr_at(Level::Info);
+pub(crate) fn init_stderr() {
+    init_stderr_with_level(Level::Info);
 }
 
 /// Initializes logging with a default level, which `BERTH_LOG` overrides.
-pub(crate) fn to_stderr_at(level: Level) {
+pub(crate) fn init_stderr_with_level(level: Level) {
     let default = || EnvFilter::new(level.name());
     let (filter, error) = match std::env::var(LOG_ENV_VAR).as_deref() {
         Err(_) | Ok("") => (default(), None),

@@ -31,7 +31,7 @@ pub(crate) async fn remount(socket: PathBuf) {
             let (id, mount) = (container.id.clone(), mount.clone());
             // Use a throwaway thread, because it enters the container's mount namespace and stays there.
             std::thread::spawn(move || {
-                if let Err(error) = replace(inspected.state.pid, &mount) {
+                if let Err(error) = replace_socket_mount(inspected.state.pid, &mount) {
                     tracing::warn!(container = id, %error, "the container has a stale socket at {}: restart it", mount.destination);
                 }
             });
@@ -39,7 +39,7 @@ pub(crate) async fn remount(socket: PathBuf) {
     }
 }
 
-fn replace(pid: i64, mount: &MountPoint) -> io::Result<()> {
+fn replace_socket_mount(pid: i64, mount: &MountPoint) -> io::Result<()> {
     let (source, target) = (mount.source.as_str(), mount.destination.as_str());
     let present = fs::metadata(source)?;
     let tree = open_tree(

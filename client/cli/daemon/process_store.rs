@@ -13,8 +13,8 @@ use berth_cluster::{
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
-    HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, MISDIRECTED, Node, NodeConfig, TlsProtocol,
-    TlsSettings,
+    HOST_NOT_ALLOWED_MESSAGE, HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, Node, NodeConfig,
+    TlsProtocol, TlsSettings,
 };
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -37,7 +37,7 @@ const HTTPS_PROXY_HINT: &str =
 
 /// The in-process store, and the other host state that changes with cluster membership.
 #[derive(Debug)]
-pub(crate) struct ProcessStore {
+pub(crate) struct InProcessStore {
     flags: StoreFlags,
     data_dir: PathBuf,
     directories: StoreDirectories,
@@ -53,7 +53,7 @@ pub(crate) struct ProcessStore {
     hosts_keys: watch::Sender<HostsKeys>,
 }
 
-impl ProcessStore {
+impl InProcessStore {
     pub(crate) fn new(
         flags: StoreFlags,
         data_dir: PathBuf,
@@ -95,7 +95,7 @@ impl ProcessStore {
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
         // If no member starts, the gateway serves on these addresses.
-        let plain = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
+        let plain = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
         let count = plain.len();
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
         if let Some(config) = config {
@@ -127,7 +127,7 @@ impl ProcessStore {
 
     /// The settings of a store in this role; none for a gateway.
     fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
-        let mut config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?;
+        let mut config = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?;
         match role {
             StoreRole::Stopped | StoreRole::Removed => {
                 if !config.tls.client_listen.is_empty() {
@@ -185,7 +185,7 @@ impl ProcessStore {
         if let Some(node) = node.take() {
             node.shutdown().await;
         }
-        let mut config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth)?;
+        let mut config = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?;
         for address in config.client_listen.iter_mut().chain(&mut config.tls.client_listen) {
             address.set_port(0);
         }
@@ -196,7 +196,7 @@ impl ProcessStore {
 }
 
 /// Configures a cluster member that authenticates to other hosts with mutual TLS.
-fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &ProcessStore) -> anyhow::Result<()> {
+fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &InProcessStore) -> anyhow::Result<()> {
     let MemberSettings {
         name,
         port,
@@ -246,7 +246,7 @@ fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &P
 }
 
 async fn start(config: NodeConfig) -> anyhow::Result<Node> {
-    inodes::watch(&config.data_dir);
+    inodes::register_written_dir(&config.data_dir);
     tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
     let node = Node::start(config).await?;
@@ -259,7 +259,7 @@ fn to_cluster_error(error: anyhow::Error) -> ClusterError {
     ClusterError::unavailable(format!("{error:#}"))
 }
 
-impl StoreControl for ProcessStore {
+impl StoreControl for InProcessStore {
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()> {
         // The store starts on the calling thread; `block_in_place` keeps other tasks running.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.switch_role(to)));
@@ -271,7 +271,8 @@ impl StoreControl for ProcessStore {
     }
 
     fn check_gateway(&self) -> Result<(), ClusterError> {
-        let config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
+        let config =
+            config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
         if config.tls.client_listen.is_empty() {
             return Ok(());
         }
@@ -282,11 +283,14 @@ impl StoreControl for ProcessStore {
     }
 
     fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError> {
-        let config = config::node(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
+        let config =
+            config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
         let list = HostWhitelist::new(&config.host_whitelist);
-        Ok(list
-            .is_enabled()
-            .then(|| HostFilter(Arc::new(move |host| list.allows(host).then_some(()).ok_or(MISDIRECTED)))))
+        Ok(list.is_enabled().then(|| {
+            HostFilter(Arc::new(move |host| {
+                list.allows(host).then_some(()).ok_or(HOST_NOT_ALLOWED_MESSAGE)
+            }))
+        }))
     }
 
     fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool) {
@@ -302,15 +306,15 @@ impl StoreControl for ProcessStore {
     }
 
     fn archive_saved_store(&self) -> Result<(), ClusterError> {
-        self.directories.retire_saved().map_err(to_cluster_error)
+        self.directories.archive_pre_join_data().map_err(to_cluster_error)
     }
 
     fn has_saved_store(&self) -> bool {
-        self.directories.has_saved()
+        self.directories.has_pre_join_data()
     }
 
     fn take_archived_dirs(&self) -> Vec<PathBuf> {
-        self.directories.take_set_aside()
+        self.directories.take_archived_dirs()
     }
 
     fn was_removed(&self) -> bool {

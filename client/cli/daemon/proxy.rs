@@ -20,7 +20,7 @@ use crate::daemon::tls::ListenerKind;
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 
 /// The settings of `berth proxy`.
-pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
+pub(crate) fn config_from_args(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
     let settings = base_config(args, args.tls.settings()?, FlagStyle::Berth)?;
     // Ignore the default endpoint if another flag specifies the members.
     let named = count_member_sources(&settings) > 0;
@@ -28,7 +28,7 @@ pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result
         Vec::new()
     } else {
         let own = [&settings.listen[..], &settings.listen_tls[..]].concat();
-        endpoints(&global.endpoints, &own)?
+        parse_endpoints(&global.endpoints, &own)?
     };
     Ok(ProxyConfig { endpoints, ..settings })
 }
@@ -37,7 +37,7 @@ pub(crate) fn settings(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result
 fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Result<ProxyConfig> {
     let has_certificate = tls.clients.cert.is_some();
     let (listen, listen_tls) =
-        config::plain_and_secure(&names.flag("listen-client"), &args.listen_client, has_certificate)?;
+        config::resolve_plain_and_tls_addresses(&names.flag("listen-client"), &args.listen_client, has_certificate)?;
     let given = |text: &Option<String>| text.clone().filter(|text| !text.trim().is_empty());
     let initial_cluster = given(&args.initial_cluster).map(|list| InitialCluster::parse(&list));
     let initial_cluster = initial_cluster.transpose()?.unwrap_or_default();
@@ -79,7 +79,9 @@ fn count_member_sources(settings: &ProxyConfig) -> usize {
 /// The gateway that a store falls back to when discovery finds the cluster full. It presents its
 /// client-facing certificate to the members.
 pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
-    let defaults: ProxyArgs = ParsedFlags::default().flags().map_err(|error| anyhow!(error.message))?;
+    let defaults: ProxyArgs = ParsedFlags::default()
+        .to_clap_flags()
+        .map_err(|error| anyhow!(error.message))?;
     let tls = &node.tls;
     let settings = base_config(
         &defaults,
@@ -110,9 +112,9 @@ fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> P
             TlsSettings::default()
         },
         members: ClientTlsSettings {
-            ca: named(ca, upstream.trusted_ca.as_ref()),
-            cert: named(cert, upstream.cert.as_ref()),
-            key: named(key, upstream.key.as_ref()),
+            ca: file_with_flag_name(ca, upstream.trusted_ca.as_ref()),
+            cert: file_with_flag_name(cert, upstream.cert.as_ref()),
+            key: file_with_flag_name(key, upstream.key.as_ref()),
         },
         peers: peers.clone(),
     }
@@ -124,10 +126,10 @@ pub(crate) fn state_file(data_dir: &Path) -> PathBuf {
 }
 
 /// Parses the endpoint list, rejecting the gateway's own addresses.
-fn endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<String>> {
+fn parse_endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<String>> {
     let mut urls = Vec::new();
     for text in list.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-        let resolved = config::addresses("--endpoints", text)?;
+        let resolved = config::resolve_addresses("--endpoints", text)?;
         if resolved
             .iter()
             .any(|address| listen.contains(address) && address.port() != 0)
@@ -158,7 +160,7 @@ fn check_peers(members: &[InitialMember], peers: &TlsSettings) -> anyhow::Result
     }
 }
 
-fn named(flag: &'static str, path: Option<&PathBuf>) -> Option<NamedFile> {
+fn file_with_flag_name(flag: &'static str, path: Option<&PathBuf>) -> Option<NamedFile> {
     path.cloned().map(|path| NamedFile { flag, path })
 }
 
@@ -169,9 +171,9 @@ impl GatewayTlsFlags {
         let protocol = flags.protocol.read()?;
         Ok(ProxyTls {
             members: ClientTlsSettings {
-                ca: named("--store-ca-file", store.store_ca_file.as_ref()),
-                cert: named("--store-cert-file", store.store_cert_file.as_ref()),
-                key: named("--store-key-file", store.store_key_file.as_ref()),
+                ca: file_with_flag_name("--store-ca-file", store.store_ca_file.as_ref()),
+                cert: file_with_flag_name("--store-cert-file", store.store_cert_file.as_ref()),
+                key: file_with_flag_name("--store-key-file", store.store_key_file.as_ref()),
             },
             clients: TlsSettings {
                 cert: flags.cert_file,
@@ -202,7 +204,7 @@ pub(crate) fn is_gateway_mode(parsed: &ParsedFlags, data_dir: &Path) -> bool {
 /// The settings of `etcd --proxy`.
 pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<ProxyConfig, FlagError> {
     let to_flag_error = |error: anyhow::Error| config_error(format!("{error:#}"));
-    let store: StoreFlags = parsed.flags()?;
+    let store: StoreFlags = parsed.to_clap_flags()?;
     let listen_client = Urls::for_gateway(parsed, &store)?.listen;
     let (clients, peers) = store
         .tls
@@ -223,7 +225,7 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
     let args = ProxyArgs {
         listen_client,
         read_only: parsed.get("proxy") == Some("readonly"),
-        ..parsed.flags()?
+        ..parsed.to_clap_flags()?
     };
     let settings =
         base_config(&args, gateway_tls(&clients, &peers, is_secure), FlagStyle::Etcd).map_err(to_flag_error)?;
@@ -250,7 +252,7 @@ mod tests {
     #[test]
     fn endpoints_must_not_include_the_gateway_itself() {
         let own: Vec<SocketAddr> = vec!["127.0.0.1:4001".parse().expect("an address")];
-        let check = |list: &str| match endpoints(list, &own) {
+        let check = |list: &str| match parse_endpoints(list, &own) {
             Ok(urls) => urls.join(" "),
             Err(error) => error.to_string(),
         };

@@ -20,7 +20,7 @@ use crate::daemon::discovery_adapters::local_containers;
 use crate::daemon::dns::{self, DnsServer};
 use crate::daemon::hosts::HostStore;
 use crate::daemon::inodes;
-use crate::daemon::links::StoreLinks;
+use crate::daemon::links::StoreLinkResolver;
 use crate::daemon::log;
 use crate::daemon::proxy;
 use crate::daemon::systemd;
@@ -30,7 +30,7 @@ use crate::terminal::StopSignals;
 use berth_discovery::announce::KeysAtShutdown;
 
 /// Runs a store and an engine that registers in it.
-pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(false)?;
     require_root()?;
     if args.store.discovery_fallback != "exit" {
@@ -41,7 +41,7 @@ pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<(
     }
     let dns = dns::listen(&args.dns, true).await?;
     let flags = &args.engine;
-    let api = config::api(global, flags)?;
+    let api = config::build_api_config(global, flags)?;
     let host = shutdown.interruptible(HostStore::start(&args, &api)).await?;
     let dns = dns.serve(Some(host.client.clone()), &flags.prefix, true)?;
     let api = ApiConfig {
@@ -50,10 +50,20 @@ pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<(
     };
     let data_dir = args.data_dir.join("engine");
     let store = Some((host.client.clone(), Some(&host)));
-    let engine = match start_engine(&mut shutdown, api, flags, &data_dir, store, &dns, Some(host.gate())).await {
+    let engine = match start_engine(
+        &mut shutdown,
+        api,
+        flags,
+        &data_dir,
+        store,
+        &dns,
+        Some(host.container_start_gate()),
+    )
+    .await
+    {
         Ok(engine) => engine,
         Err(error) => {
-            shutdown.defer_during(host.stop()).await;
+            shutdown.defer_shutdown_during(host.stop()).await;
             return Err(error);
         }
     };
@@ -63,20 +73,20 @@ pub(crate) async fn dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<(
     systemd::notify_ready();
     let run_result = engine.wait_for_shutdown(&mut shutdown).await;
     let stopping = async {
-        let stops = stops_containers(flags).await?;
+        let stops = should_stop_containers(flags).await?;
         host.on_engine_shutdown(!stops).await;
         engine.stop(stops).await
     };
-    let stop_result = shutdown.defer_during(stopping).await;
+    let stop_result = shutdown.defer_shutdown_during(stopping).await;
     drop(dns);
-    shutdown.defer_during(host.stop()).await;
+    shutdown.defer_shutdown_during(host.stop()).await;
     stop_result.and(run_result)
 }
 
 /// Runs a store.
-pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(args.until_stdin_ends)?;
-    let config = config::node(&args.store, &args.data_dir, FlagStyle::Berth)?;
+    let config = config::build_node_config(&args.store, &args.data_dir, FlagStyle::Berth)?;
     let may_forward = args.store.discovery_fallback == "proxy" && config.discovery.is_some();
     let dns = dns::listen(&args.dns.listen, !may_forward).await?;
     if may_forward && !dns.is_empty() {
@@ -108,12 +118,12 @@ pub(crate) async fn store(args: StoreArgs) -> anyhow::Result<()> {
     systemd::notify_ready();
     shutdown.requested().await;
     drop(dns);
-    shutdown.defer_during(node.shutdown()).await;
+    shutdown.defer_shutdown_during(node.shutdown()).await;
     Ok(())
 }
 
 /// Runs an engine.
-pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(args.until_stdin_ends)?;
     require_root()?;
     // An explicit `--endpoints` is accepted in place of `--store`.
@@ -132,52 +142,52 @@ pub(crate) async fn engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Re
     if store.is_none() {
         tracing::warn!("no --store is given: containers are not registered");
     }
-    let api = config::api(global, &args.engine)?;
+    let api = config::build_api_config(global, &args.engine)?;
     let store = store.map(|store| (store, None));
-    let gate = super::cleanup::gate(&args);
+    let gate = super::cleanup::cleanup_only_start_gate(&args);
     let engine = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns, gate).await?;
     systemd::notify_ready();
     let run_result = engine.wait_for_shutdown(&mut shutdown).await;
-    let stopping = async { engine.stop(stops_containers(&args.engine).await?).await };
-    shutdown.defer_during(stopping).await.and(run_result)
+    let stopping = async { engine.stop(should_stop_containers(&args.engine).await?).await };
+    shutdown.defer_shutdown_during(stopping).await.and(run_result)
 }
 
 fn init_process(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
-    log::to_stderr();
+    log::init_stderr();
     Shutdown::new(until_stdin_ends)
 }
 
 /// Runs a store member until shutdown. Logging must already be initialized.
-pub(crate) fn member(config: NodeConfig) -> anyhow::Result<()> {
+pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut shutdown = Shutdown::new(false)?;
         let node = start_node(&mut shutdown, config).await.map_err(with_etcd_flag_names)?;
         systemd::notify_ready();
         shutdown.requested().await;
-        shutdown.defer_during(node.shutdown()).await;
+        shutdown.defer_shutdown_during(node.shutdown()).await;
         Ok(())
     })
 }
 
 /// Runs a gateway.
-pub(crate) async fn proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()> {
     let shutdown = init_process(false)?;
-    run_gateway(shutdown, proxy::settings(global, args)?).await
+    run_gateway(shutdown, proxy::config_from_args(global, args)?).await
 }
 
 /// Runs an ambassador.
-pub(crate) async fn ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(false)?;
     let ambassador = ambassador::start(store, args).await?;
     systemd::notify_ready();
     shutdown.requested().await;
-    shutdown.defer_during(ambassador.shutdown()).await;
+    shutdown.defer_shutdown_during(ambassador.shutdown()).await;
     Ok(())
 }
 
 /// Runs a gateway until shutdown. Logging must already be initialized.
-pub(crate) fn gateway(config: ProxyConfig) -> anyhow::Result<()> {
+pub(crate) fn run_gateway_blocking(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         run_gateway(Shutdown::new(false)?, config)
@@ -200,7 +210,7 @@ async fn run_gateway(mut shutdown: Shutdown, config: ProxyConfig) -> anyhow::Res
     tracing::info!(client = %addresses.join(","), "gateway ready");
     systemd::notify_ready();
     shutdown.requested().await;
-    shutdown.defer_during(gateway.shutdown()).await;
+    shutdown.defer_shutdown_during(gateway.shutdown()).await;
     Ok(())
 }
 
@@ -234,7 +244,7 @@ pub(crate) fn is_discovery_full(error: &anyhow::Error) -> bool {
 }
 
 async fn start_node(shutdown: &mut Shutdown, config: NodeConfig) -> anyhow::Result<Node> {
-    inodes::watch(&config.data_dir);
+    inodes::register_written_dir(&config.data_dir);
     tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
     let node = shutdown.interruptible(Node::start(config)).await?;
@@ -265,22 +275,22 @@ async fn start_engine(
     dns: &DnsServer,
     gate: Option<Arc<dyn StartGate>>,
 ) -> anyhow::Result<RunningEngine> {
-    inodes::watch(data_dir);
+    inodes::register_written_dir(data_dir);
     let links = store
         .as_ref()
-        .map(|(store, _)| StoreLinks::new(store.clone(), &flags.prefix, dns.services()));
+        .map(|(store, _)| StoreLinkResolver::new(store.clone(), &flags.prefix, dns.services()));
     let service_cache = links.as_ref().map(|links| links.services().clone());
     let services = links.map(|links| Arc::new(links) as Arc<dyn Services>);
     let host = store.as_ref().and_then(|(_, host)| *host);
-    let cluster = host.and_then(HostStore::advertised);
+    let cluster = host.and_then(HostStore::registration_settings);
     let config = EngineConfig {
         gate,
-        names: dns.names(),
+        names: dns.name_resolver(),
         services,
-        ..config::engine(flags, data_dir)?
+        ..config::build_engine_config(flags, data_dir)?
     };
     let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
-    let daemon = shutdown.defer_during(Daemon::start(api, config)).await?;
+    let daemon = shutdown.defer_shutdown_during(Daemon::start(api, config)).await?;
     dns::allow_containers(dns, daemon.engine().handle());
     if let Some(service_cache) = service_cache {
         service_cache.set_local_containers(local_containers(daemon.engine()));
@@ -291,7 +301,7 @@ async fn start_engine(
             Ok(announcer) => Some(announcer),
             Err(error) => {
                 shutdown
-                    .defer_during(daemon.shutdown(ShutdownMode::KeepContainers))
+                    .defer_shutdown_during(daemon.shutdown(ShutdownMode::KeepContainers))
                     .await?;
                 return Err(error);
             }
@@ -307,7 +317,7 @@ async fn start_engine(
 }
 
 /// Whether to stop the containers when the engine shuts down.
-async fn stops_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
+async fn should_stop_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
     Ok(flags.stop_containers || tokio::task::spawn_blocking(systemd::is_host_shutting_down).await?)
 }
 
@@ -353,7 +363,7 @@ impl Shutdown {
     }
 
     /// Runs `work` to completion. The first shutdown signal is deferred; a second exits the process immediately.
-    async fn defer_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    async fn defer_shutdown_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {

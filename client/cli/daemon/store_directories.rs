@@ -33,17 +33,17 @@ impl StoreDirectories {
         }
     }
 
-    pub(super) fn has_saved(&self) -> bool {
+    pub(super) fn has_pre_join_data(&self) -> bool {
         self.saved.exists() && self.marker.exists()
     }
 
     /// Frees the data directory for a new member. If an interrupted attempt has saved the host's data already, the directory holds
     /// that attempt's member.
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        if self.has_saved() {
-            return self.put_aside(&self.current);
+        if self.has_pre_join_data() {
+            return self.archive_directory(&self.current);
         }
-        self.retire_saved()?;
+        self.archive_pre_join_data()?;
         File::create(&self.marker).with_context(|| format!("creating {}", self.marker.display()))?;
         rename(&self.current, &self.saved)
     }
@@ -60,24 +60,24 @@ impl StoreDirectories {
 
     /// Sets a member's data aside, and brings back the host's own if it had any.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
-        self.put_aside(&self.current)?;
+        self.archive_directory(&self.current)?;
         rename(&self.saved, &self.current)?;
-        self.retire_saved()
+        self.archive_pre_join_data()
     }
 
     /// Sets the saved pre-join data aside permanently; the host keeps its current data.
-    pub(super) fn retire_saved(&self) -> anyhow::Result<()> {
-        self.put_aside(&self.saved)?;
+    pub(super) fn archive_pre_join_data(&self) -> anyhow::Result<()> {
+        self.archive_directory(&self.saved)?;
         // The marker has no effect without the saved data, so errors are ignored.
         drop(fs::remove_file(&self.marker));
         Ok(())
     }
 
-    pub(super) fn take_set_aside(&self) -> Vec<PathBuf> {
+    pub(super) fn take_archived_dirs(&self) -> Vec<PathBuf> {
         std::mem::take(&mut self.set_aside.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn put_aside(&self, directory: &Path) -> anyhow::Result<()> {
+    fn archive_directory(&self, directory: &Path) -> anyhow::Result<()> {
         if !directory.exists() {
             return Ok(());
         }
@@ -110,7 +110,7 @@ mod tests {
         fs::create_dir_all(directory.path().join("store/own"))?;
         fs::create_dir_all(directory.path().join("store.before-join/obsolete"))?;
         let directories = StoreDirectories::new(directory.path().join("store"));
-        assert!(!directories.has_saved());
+        assert!(!directories.has_pre_join_data());
         directories.save()?;
         directories.restore()?;
         assert!(directory.path().join("store/own").exists() && directory.path().join("store.left-1/obsolete").exists());
@@ -122,7 +122,7 @@ mod tests {
         let steps = [
             StoreDirectories::save,
             StoreDirectories::restore,
-            StoreDirectories::retire_saved,
+            StoreDirectories::archive_pre_join_data,
         ];
         for order in 0..27_usize {
             let directory = tempfile::tempdir()?;

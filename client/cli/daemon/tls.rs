@@ -11,7 +11,7 @@ use crate::args::{ApiTls, ProtocolFlags, StoreTlsFlags, TlsFlags};
 use crate::cert;
 
 /// Subdirectory of the data directory for self-signed certificates, as in etcd.
-const FIXTURES: &str = "fixtures";
+const SELF_SIGNED_CERT_DIR: &str = "fixtures";
 
 /// The TLS flags for the client or the peer listener, from `etcd` or `berth store`.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl PortTlsFlags {
                     return Err(format!("{flag_prefix}auto-tls: cannot be combined with {name}"));
                 }
             }
-            let dir = data_dir.join(FIXTURES).join(kind.directory());
+            let dir = data_dir.join(SELF_SIGNED_CERT_DIR).join(kind.directory());
             cert = Some(dir.join("cert.pem"));
             key = Some(dir.join("key.pem"));
         }
@@ -158,7 +158,7 @@ pub(crate) fn generate_self_signed(config: &NodeConfig) -> anyhow::Result<()> {
     } = &config.tls;
     let hosts_of = |addresses: Vec<String>, urls: &[String]| {
         let mut hosts: BTreeSet<String> = addresses.into_iter().collect();
-        hosts.extend(urls.iter().filter_map(|url| host(url)));
+        hosts.extend(urls.iter().filter_map(|url| url_host(url)));
         hosts.into_iter().collect::<Vec<_>>()
     };
     let clients = client_listen.iter().map(|address| address.ip().to_string());
@@ -184,7 +184,7 @@ pub(crate) fn generate_self_signed(config: &NodeConfig) -> anyhow::Result<()> {
 }
 
 /// The host of a URL, without brackets.
-fn host(url: &str) -> Option<String> {
+fn url_host(url: &str) -> Option<String> {
     let rest = url.split_once("://")?.1;
     let address = rest.split('/').next()?;
     let host = match address.rsplit_once(':') {
@@ -212,7 +212,7 @@ pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientT
 
 impl ApiTls {
     /// The explicitly given file, or the default file name in `--tlscertpath`.
-    fn file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
+    fn resolve_file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
         let in_directory = || Some(self.tlscertpath.as_ref()?.join(default));
         named.clone().or_else(in_directory)
     }
@@ -220,7 +220,7 @@ impl ApiTls {
     /// TLS files for the engine's TCP listeners; CA, certificate and key are all required.
     pub(crate) fn for_server(&self, crl: Option<PathBuf>) -> anyhow::Result<berth_docker_api::TlsFiles> {
         let need = |named: &Option<PathBuf>, flag: &str, default: &str| {
-            let file = self.file(named, default);
+            let file = self.resolve_file(named, default);
             file.with_context(|| {
                 format!("{flag}: it is needed with --tlsverify (or --tlscertpath, with {default} in it)")
             })
@@ -239,9 +239,9 @@ impl ApiTls {
             return Ok(None);
         }
         let files = TlsFiles {
-            ca: self.file(&self.tlscacert, "ca.pem"),
-            cert: self.file(&self.tlscert, "cert.pem"),
-            key: self.file(&self.tlskey, "key.pem"),
+            ca: self.resolve_file(&self.tlscacert, "ca.pem"),
+            cert: self.resolve_file(&self.tlscert, "cert.pem"),
+            key: self.resolve_file(&self.tlskey, "key.pem"),
             insecure: false,
         };
         ClientTls::new(&files).map(Some)
@@ -314,7 +314,7 @@ mod tests {
             ("https://h", Some("h")),
             ("h:1", None),
         ] {
-            assert_eq!(host(url).as_deref(), expected, "{url}");
+            assert_eq!(url_host(url).as_deref(), expected, "{url}");
         }
     }
 }

@@ -30,7 +30,7 @@ struct Owner {
 /// The containers' UID and GID map; `None` without user namespace remapping.
 pub(crate) fn id_map(flags: &EngineFlags) -> anyhow::Result<Option<IdMap>> {
     if let Some(text) = flags.userns_range.as_deref().filter(|text| !text.is_empty()) {
-        let range = range(text).map_err(|reason| anyhow::anyhow!("--userns-range {text:?}: {reason}"))?;
+        let range = parse_id_range(text).map_err(|reason| anyhow::anyhow!("--userns-range {text:?}: {reason}"))?;
         return Ok(Some(IdMap {
             users: range,
             groups: range,
@@ -45,7 +45,7 @@ pub(crate) fn id_map(flags: &EngineFlags) -> anyhow::Result<Option<IdMap>> {
 }
 
 /// Parses an ID range of the form `FIRST+COUNT`.
-fn range(text: &str) -> Result<IdRange, &'static str> {
+fn parse_id_range(text: &str) -> Result<IdRange, &'static str> {
     let (first, count) = text.split_once('+').ok_or("it must be FIRST+COUNT")?;
     let number = |text: &str| {
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn parses_id_ranges() {
-        let check = |text: &str| match range(text) {
+        let check = |text: &str| match parse_id_range(text) {
             Ok(range) => format!("{}+{}", range.first, range.count),
             Err(reason) => reason.to_owned(),
         };

@@ -44,7 +44,7 @@ impl ResourceNames {
     }
 
     /// The engine's command line. The engine tears everything down and exits when its stdin closes.
-    pub(super) fn engine(&self, executable: &Path) -> Command {
+    pub(super) fn engine_command(&self, executable: &Path) -> Command {
         let mut command = Command::new(executable);
         command
             .arg("engine")
@@ -61,13 +61,13 @@ impl ResourceNames {
             .args(["--stop-containers", "--until-stdin-ends"])
             // Leave the default DNS port free for the user's own berth.
             .args(["--listen-dns", ""]);
-        isolate(&mut command);
+        isolate_env_and_process_group(&mut command);
         command
     }
 }
 
 /// Clears the user's `BERTH_` variables, and uses a new process group so that Ctrl-C reaches only the demo itself.
-pub(super) fn isolate(command: &mut Command) {
+pub(super) fn isolate_env_and_process_group(command: &mut Command) {
     use std::os::unix::process::CommandExt;
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("BERTH_") {
@@ -110,7 +110,8 @@ impl DemoEnvironment {
             bridge: format!("bdemo{id}"),
             table: format!("berth-demo-{id}"),
             cgroup_parent: format!("berth-demo-{id}"),
-            subnet: free_subnet(&routes, id).context("every subnet that the demo could use is routed on this host")?,
+            subnet: find_free_subnet(&routes, id)
+                .context("every subnet that the demo could use is routed on this host")?,
             directory,
         };
         let executable = config::executable()?;
@@ -120,7 +121,7 @@ impl DemoEnvironment {
             .arg(serde_json::to_string(&names)?)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        isolate(&mut command);
+        isolate_env_and_process_group(&mut command);
         let mut janitor = command.spawn().context("starting the janitor")?;
         let mut ready_line = vec![0; READY.len()];
         let mut output = janitor.stdout.take().context("the janitor has no output")?;
@@ -162,11 +163,11 @@ impl DemoEnvironment {
         EngineClient::new(Endpoint::Unix(self.socket()))
     }
 
-    pub(super) fn logs(&self) -> [PathBuf; 2] {
-        [self.log("store"), self.log("engine")]
+    pub(super) fn log_paths(&self) -> [PathBuf; 2] {
+        [self.log_path("store"), self.log_path("engine")]
     }
 
-    fn log(&self, name: &str) -> PathBuf {
+    fn log_path(&self, name: &str) -> PathBuf {
         self.names.directory.join(format!("{name}.log"))
     }
 
@@ -181,7 +182,7 @@ impl DemoEnvironment {
             .args(["--listen-dns", ""])
             .arg("--until-stdin-ends");
         let mut server = self.spawn(&command, "store")?;
-        let ready = self.ready(&mut server, "store", "client=", 0).await;
+        let ready = self.wait_until_ready(&mut server, "store", "client=", 0).await;
         self.store = Some(server);
         self.store_address = ready?.split(',').next().unwrap_or_default().to_owned();
         Ok(())
@@ -189,14 +190,14 @@ impl DemoEnvironment {
 
     /// Starts the engine, or restarts it after a kill.
     pub(super) async fn start_engine(&mut self) -> anyhow::Result<()> {
-        let mut command = self.names.engine(&self.executable);
+        let mut command = self.names.engine_command(&self.executable);
         command
             .args(["--store", &self.store_url()])
             .args(["--ttl", &self.ttl.to_string()]);
-        let from = fs::metadata(self.log("engine")).map_or(0, |log| log.len());
+        let from = fs::metadata(self.log_path("engine")).map_or(0, |log| log.len());
         self.dirty = true;
         let mut server = self.spawn(&command, "engine")?;
-        let ready = self.ready(&mut server, "engine", "socket=", from).await;
+        let ready = self.wait_until_ready(&mut server, "engine", "socket=", from).await;
         self.engine = Some(server);
         ready.map(drop)
     }
@@ -204,7 +205,7 @@ impl DemoEnvironment {
     /// Spawns a server that blocks until the janitor has its PID. A server unknown to the janitor could
     /// recreate its directory after cleanup.
     fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<Server> {
-        let log = File::options().create(true).append(true).open(self.log(name))?;
+        let log = File::options().create(true).append(true).open(self.log_path(name))?;
         let mut waiting = Command::new("/bin/sh");
         waiting
             .args(["-c", r#"read -r line && exec "$@""#, "sh"])
@@ -213,7 +214,7 @@ impl DemoEnvironment {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log);
-        isolate(&mut waiting);
+        isolate_env_and_process_group(&mut waiting);
         let mut process = waiting.spawn().with_context(|| format!("starting the {name}"))?;
         let mut stdin = process.stdin.take().context("the server has no input")?;
         self.send_to_janitor(&format!("{name} {}", process.id()))?;
@@ -225,13 +226,19 @@ impl DemoEnvironment {
     }
 
     /// Waits for the ready line in the log, from byte offset `from`, and returns the value of `field`.
-    async fn ready(&self, server: &mut Server, name: &str, field: &str, from: u64) -> anyhow::Result<String> {
+    async fn wait_until_ready(
+        &self,
+        server: &mut Server,
+        name: &str,
+        field: &str,
+        from: u64,
+    ) -> anyhow::Result<String> {
         let deadline = Instant::now() + START_TIMEOUT;
         let from = usize::try_from(from)?;
         loop {
-            let log = fs::read_to_string(self.log(name))?;
+            let log = fs::read_to_string(self.log_path(name))?;
             let mut lines = log.get(from..).unwrap_or_default().lines();
-            if let Some(value) = lines.find_map(|line| ready_field(line, field)) {
+            if let Some(value) = lines.find_map(|line| parse_ready_line_field(line, field)) {
                 return Ok(value);
             }
             if let Some(status) = server.process.try_wait()? {
@@ -315,7 +322,7 @@ async fn wait_for_exit(process: &mut Child, limit: Duration) -> io::Result<Optio
     }
 }
 
-fn ready_field(line: &str, field: &str) -> Option<String> {
+fn parse_ready_line_field(line: &str, field: &str) -> Option<String> {
     if !line.contains("ready") {
         return None;
     }
@@ -326,9 +333,9 @@ fn ready_field(line: &str, field: &str) -> Option<String> {
 
 /// A subnet that no route of this host overlaps. `routes` is the text of `/proc/net/route`; `seed` spreads demos that
 /// run at the same time.
-fn free_subnet(routes: &str, seed: u32) -> Option<String> {
-    const CANDIDATES: u32 = 4096;
-    const BASE: u32 = 0x0ac0_0000; // 10.192.0.0
+fn find_free_subnet(routes: &str, seed: u32) -> Option<String> {
+    const CANDIDATE_SUBNETS: u32 = 4096;
+    const FIRST_SUBNET_ADDRESS: u32 = 0x0ac0_0000; // 10.192.0.0
     const PREFIX: u32 = 24;
     let routes: Vec<(u32, u32)> = routes
         .lines()
@@ -343,8 +350,8 @@ fn free_subnet(routes: &str, seed: u32) -> Option<String> {
         // Ignore the default route: it overlaps every subnet but is not a conflict.
         .filter(|(_, mask)| *mask != 0)
         .collect();
-    (0..CANDIDATES)
-        .map(|number| BASE + (((seed.wrapping_add(number)) % CANDIDATES) << (32 - PREFIX)))
+    (0..CANDIDATE_SUBNETS)
+        .map(|number| FIRST_SUBNET_ADDRESS + (((seed.wrapping_add(number)) % CANDIDATE_SUBNETS) << (32 - PREFIX)))
         .find(|candidate| {
             routes.iter().all(|(destination, mask)| {
                 let both = mask & (u32::MAX << (32 - PREFIX));
@@ -363,25 +370,28 @@ mod tests {
         let header = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n";
         let default = "eth0\t00000000\t0100A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n";
         assert_eq!(
-            free_subnet(&format!("{header}{default}"), 0).as_deref(),
+            find_free_subnet(&format!("{header}{default}"), 0).as_deref(),
             Some("10.192.0.0/24")
         );
-        assert_eq!(free_subnet("", 258).as_deref(), Some("10.193.2.0/24"));
+        assert_eq!(find_free_subnet("", 258).as_deref(), Some("10.193.2.0/24"));
         // 10.192.0.0/16 is taken: the next one after it is free.
         let taken = "br0\t0000C00A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n";
         assert_eq!(
-            free_subnet(&format!("{header}{taken}"), 5).as_deref(),
+            find_free_subnet(&format!("{header}{taken}"), 5).as_deref(),
             Some("10.193.0.0/24")
         );
         // 10.0.0.0/8 is taken.
         let all = "br0\t0000000A\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0\n";
-        assert_eq!(free_subnet(&format!("{header}{all}"), 5), None);
+        assert_eq!(find_free_subnet(&format!("{header}{all}"), 5), None);
     }
 
     #[test]
     fn parses_ready_lines() {
         let line = "2026-11-24T10:00:00Z  INFO store ready client=127.0.0.1:1,127.0.0.1:2 data=/x";
-        assert_eq!(ready_field(line, "client=").as_deref(), Some("127.0.0.1:1,127.0.0.1:2"));
-        assert_eq!(ready_field("getting client=x", "client="), None);
+        assert_eq!(
+            parse_ready_line_field(line, "client=").as_deref(),
+            Some("127.0.0.1:1,127.0.0.1:2")
+        );
+        assert_eq!(parse_ready_line_field("getting client=x", "client="), None);
     }
 }

@@ -106,7 +106,7 @@ fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     let executable = config::executable()?;
     loop {
         let status = names
-            .engine(&executable)
+            .engine_command(&executable)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

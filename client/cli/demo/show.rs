@@ -20,7 +20,7 @@ pub(super) fn failure(text: &str) -> io::Result<()> {
     print_line(&format!("  ✗ {text}"))
 }
 
-pub(super) fn wait(text: &str) -> io::Result<()> {
+pub(super) fn waiting_message(text: &str) -> io::Result<()> {
     print_line(&format!("  … {text}"))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn response(text: &str) -> io::Result<()> {
 
 /// Prints the tail of the store and engine logs.
 pub(super) fn logs(world: &DemoEnvironment) -> io::Result<()> {
-    for path in world.logs() {
+    for path in world.log_paths() {
         let Ok(text) = std::fs::read_to_string(&path) else {
             continue;
         };

@@ -20,7 +20,7 @@ use crate::args::{BuildArgs, GlobalFlags, Output};
 use crate::docker::containers::client;
 use crate::docker::docker_config::all_credentials;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{note_part, print_line};
+use crate::terminal::{print_line, write_stderr};
 use contexts::Contexts;
 
 /// Archive entry name for a Dockerfile from outside the build context.
@@ -93,10 +93,10 @@ pub(crate) async fn build_image(
     };
     let found = match args.context.to_str().filter(|context| is_remote(context)) {
         Some(url) => from_url(url, args).await,
-        None => files(args, inputs.dockerfile),
+        None => local_build_context(args, inputs.dockerfile),
     };
     let (files, dockerfile) = found.map_err(|error| Failure::usage(format!("{error:#}")))?;
-    let options = options(args, dockerfile, inputs.secrets);
+    let options = build_options(args, dockerfile, inputs.secrets);
     let options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
     let contexts = Contexts::read(&args.build_context);
     let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
@@ -154,14 +154,14 @@ async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Fai
                 Some(id) => format!("{id}: {status}\n"),
                 None => format!("{status}\n"),
             });
-            note_part(&message.stream.or(status).unwrap_or_default())?;
+            write_stderr(&message.stream.or(status).unwrap_or_default())?;
         }
     }
     id.ok_or_else(|| Failure::new(FAILED, anyhow::Error::msg("the engine returned no image")))
 }
 
 /// Returns the local build context and the Dockerfile's path within it.
-fn files(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSource, String)> {
+fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSource, String)> {
     let default_name = || "Dockerfile".to_owned();
     if args.context.as_os_str() == "-" {
         return from_reader(Box::new(io::stdin()), args);
@@ -304,7 +304,11 @@ impl ContextSource {
     }
 }
 
-fn options(args: &BuildArgs, dockerfile: String, inputs: BTreeMap<String, String>) -> anyhow::Result<BuildOptions> {
+fn build_options(
+    args: &BuildArgs,
+    dockerfile: String,
+    inputs: BTreeMap<String, String>,
+) -> anyhow::Result<BuildOptions> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (text.clone(), std::env::var(text).ok()),
@@ -313,7 +317,7 @@ fn options(args: &BuildArgs, dockerfile: String, inputs: BTreeMap<String, String
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         (name.to_owned(), value.to_owned())
     });
-    let secrets = secrets(&args.secret, inputs)?;
+    let secrets = collect_secrets(&args.secret, inputs)?;
     Ok(BuildOptions {
         dockerfile,
         names: args.tag.clone(),
@@ -331,7 +335,10 @@ fn options(args: &BuildArgs, dockerfile: String, inputs: BTreeMap<String, String
 }
 
 /// Merges inline secrets with those from `--secret` flags, keyed by ID.
-fn secrets(flags: &[String], mut secrets: BTreeMap<String, String>) -> anyhow::Result<BTreeMap<String, String>> {
+fn collect_secrets(
+    flags: &[String],
+    mut secrets: BTreeMap<String, String>,
+) -> anyhow::Result<BTreeMap<String, String>> {
     for flag in flags {
         let parts: BTreeMap<&str, &str> = flag.split(',').filter_map(|part| part.split_once('=')).collect();
         let part = |names: [&str; 2]| names.iter().find_map(|name| parts.get(name)).copied();

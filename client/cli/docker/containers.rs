@@ -44,10 +44,10 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
     let options = ListOptions {
         all: args.all,
         limit: args.last.or(args.latest.then_some(1)),
-        filters: filters(&args.filter)?,
+        filters: parse_filters(&args.filter)?,
     };
     let rows = client(global)?.list(&options).await?;
-    let width = width(args.no_trunc);
+    let width = column_width_mode(args.no_trunc);
     if let Some(format) = &args.template {
         let shown = rows.iter().map(|row| output::container_row(row, width, now()));
         Format::new(format)?.print(&output::CONTAINER_TITLES, shown.collect())?;
@@ -57,16 +57,16 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
         Output::Json => print_line(&serde_json::to_string(&rows)?)?,
         Output::Text if args.quiet => {
             for row in &rows {
-                print_line(&output::id(&row.id, width))?;
+                print_line(&output::format_id(&row.id, width))?;
             }
         }
-        Output::Text => print(&output::containers(&rows, width, now()))?,
+        Output::Text => print(&output::container_table(&rows, width, now()))?,
     }
     Ok(0)
 }
 
 /// Parses `KEY=VALUE` filter arguments.
-pub(crate) fn filters(args: &[String]) -> Result<Vec<(String, String)>, Failure> {
+pub(crate) fn parse_filters(args: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let pair = |arg: &String| {
         arg.split_once('=')
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -75,7 +75,7 @@ pub(crate) fn filters(args: &[String]) -> Result<Vec<(String, String)>, Failure>
     args.iter().map(pair).collect()
 }
 
-pub(crate) fn width(full: bool) -> Width {
+pub(crate) fn column_width_mode(full: bool) -> Width {
     if full { Width::Full } else { Width::Short }
 }
 
@@ -159,7 +159,7 @@ pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome 
         Some(format) => {
             let format = Format::new(format)?;
             for document in &found {
-                print(&format.document(document)?)?;
+                print(&format.render_object(document)?)?;
             }
         }
         None => print_line(&serde_json::to_string_pretty(&found)?)?,

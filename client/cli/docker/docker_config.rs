@@ -56,7 +56,7 @@ impl DockerConfig {
     /// The stored credentials for a registry.
     pub(crate) fn credentials(&self, registry: &str) -> anyhow::Result<Option<Credentials>> {
         let key = login_key(registry).to_owned();
-        if let Some(helper) = self.helper(&key) {
+        if let Some(helper) = self.credential_helper(&key) {
             return query_helper(&helper, "get", &key).map(|stored| stored.map(|stored| from_stored(stored, &key)));
         }
         let all = self.document.get("auths").and_then(Value::as_object);
@@ -89,7 +89,7 @@ impl DockerConfig {
     }
 
     /// The credential helper for a registry.
-    fn helper(&self, key: &str) -> Option<String> {
+    fn credential_helper(&self, key: &str) -> Option<String> {
         let own = self.document.get("credHelpers").and_then(|all| all.get(key));
         match own.and_then(Value::as_str) {
             Some(name) => helper_program(name),
@@ -110,7 +110,7 @@ impl DockerConfig {
         } else {
             ("<token>", credentials.identitytoken.as_str())
         };
-        if let Some(helper) = self.helper(&key) {
+        if let Some(helper) = self.credential_helper(&key) {
             let document = json!({ "ServerURL": key, "Username": username, "Secret": secret });
             query_helper(&helper, "store", &document.to_string())?;
             return Ok(None);
@@ -141,7 +141,7 @@ impl DockerConfig {
     /// Removes a registry's credentials; returns false if there were none.
     pub(crate) fn remove_credentials(&mut self, registry: &str) -> anyhow::Result<bool> {
         let key = login_key(registry).to_owned();
-        if let Some(helper) = self.helper(&key) {
+        if let Some(helper) = self.credential_helper(&key) {
             let existed = query_helper(&helper, "get", &key)?.is_some();
             query_helper(&helper, "erase", &key)?;
             return Ok(existed);

@@ -7,13 +7,15 @@ use berth_wire::docker::VolumeCreate;
 use serde_json::{Value, json};
 
 use crate::args::{
-    ContainerArgs, ContainerCommand, DockerCommand, GlobalFlags, ImageArgs, ImageCommand, InspectArgs, ListArgs,
-    NamesArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs, SystemCommand,
-    VolumeArgs, VolumeCommand, VolumeCreateArgs,
+    ContainerArgs, ContainerCommand, DockerCommand, GlobalFlags, ImageArgs, ImageCommand, InspectArgs,
+    InspectByNameArgs, ListArgs, NetworkArgs, NetworkCommand, NetworkCreateArgs, Output, RemoveArgs, SystemArgs,
+    SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 use crate::docker::build;
 use crate::docker::containers;
-use crate::docker::containers::{attach, client, files, filters, for_each_name, operations, run, width};
+use crate::docker::containers::{
+    attach, client, column_width_mode, files, for_each_name, operations, parse_filters, run,
+};
 use crate::docker::images;
 use crate::docker::output;
 use crate::docker::prune::{PruneKind, prune, prune_all};
@@ -46,11 +48,11 @@ pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Ou
         DockerCommand::Login(args) => registry::login(global, args).await,
         DockerCommand::Logout(args) => registry::logout(&args),
         DockerCommand::Events(args) => operations::events(global, args).await,
-        DockerCommand::Container(args) => container(global, args).await,
-        DockerCommand::Image(args) => image(global, args).await,
-        DockerCommand::Volume(args) => volume(global, args).await,
-        DockerCommand::Network(args) => network(global, args).await,
-        DockerCommand::System(args) => system(global, args).await,
+        DockerCommand::Container(args) => run_container_command(global, args).await,
+        DockerCommand::Image(args) => run_image_command(global, args).await,
+        DockerCommand::Volume(args) => run_volume_command(global, args).await,
+        DockerCommand::Network(args) => run_network_command(global, args).await,
+        DockerCommand::System(args) => run_system_command(global, args).await,
         DockerCommand::Pause(args) => stats::pause(global, args).await,
         DockerCommand::Unpause(args) => stats::unpause(global, args).await,
         DockerCommand::Top(args) => stats::top(global, args).await,
@@ -58,7 +60,7 @@ pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Ou
     }
 }
 
-async fn container(global: &GlobalFlags, args: ContainerArgs) -> Outcome {
+async fn run_container_command(global: &GlobalFlags, args: ContainerArgs) -> Outcome {
     match args.command {
         ContainerCommand::Attach(args) => attach::attach(global, args).await,
         ContainerCommand::Commit(args) => files::commit(global, args).await,
@@ -88,7 +90,7 @@ async fn container(global: &GlobalFlags, args: ContainerArgs) -> Outcome {
     }
 }
 
-async fn image(global: &GlobalFlags, args: ImageArgs) -> Outcome {
+async fn run_image_command(global: &GlobalFlags, args: ImageArgs) -> Outcome {
     match args.command {
         ImageCommand::History(args) => registry::history(global, args).await,
         ImageCommand::Load(args) => registry::load(global, args).await,
@@ -101,7 +103,7 @@ async fn image(global: &GlobalFlags, args: ImageArgs) -> Outcome {
             let client = client(global)?;
             let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_image(name).await?));
             let InspectArgs { names, template, .. } = args;
-            inspect(&NamesArgs { names, template }, fetch).await
+            inspect(&InspectByNameArgs { names, template }, fetch).await
         }
         ImageCommand::Prune(args) => prune(global, &args, PruneKind::Images).await,
         ImageCommand::Rm(args) => images::remove(global, args).await,
@@ -109,7 +111,7 @@ async fn image(global: &GlobalFlags, args: ImageArgs) -> Outcome {
     }
 }
 
-async fn volume(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
+async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     match args.command {
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
@@ -127,7 +129,7 @@ async fn volume(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     }
 }
 
-async fn network(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
+async fn run_network_command(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
     let client = client(global)?;
     match args.command {
         NetworkCommand::Connect(args) => {
@@ -160,7 +162,7 @@ async fn network(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
     }
 }
 
-async fn system(global: &GlobalFlags, args: SystemArgs) -> Outcome {
+async fn run_system_command(global: &GlobalFlags, args: SystemArgs) -> Outcome {
     match args.command {
         SystemCommand::Df => disk_usage(global).await,
         SystemCommand::Events(args) => operations::events(global, args).await,
@@ -171,7 +173,7 @@ async fn system(global: &GlobalFlags, args: SystemArgs) -> Outcome {
 
 /// Prints the inspect output of several objects as one list, reporting those that are missing.
 async fn inspect(
-    args: &NamesArgs,
+    args: &InspectByNameArgs,
     fetch: impl AsyncFn(&str) -> Result<serde_json::Result<Value>, SdkError>,
 ) -> Outcome {
     let mut documents = Vec::new();
@@ -189,7 +191,7 @@ async fn inspect(
     if let Some(template) = &args.template {
         let format = Format::new(template)?;
         for document in &documents {
-            print(&format.document(document)?)?;
+            print(&format.render_object(document)?)?;
         }
         return Ok(code);
     }
@@ -198,7 +200,7 @@ async fn inspect(
 }
 
 /// Parses `KEY=VALUE` arguments into a map; a bare key gets an empty value.
-fn pairs(args: &[String]) -> BTreeMap<String, String> {
+fn parse_key_values(args: &[String]) -> BTreeMap<String, String> {
     let pair = |arg: &String| {
         let (key, value) = arg.split_once('=').unwrap_or((arg, ""));
         (key.to_owned(), value.to_owned())
@@ -207,12 +209,12 @@ fn pairs(args: &[String]) -> BTreeMap<String, String> {
 }
 
 async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome {
-    let (options, output) = args.options.split(global.output);
+    let (options, output) = args.options.split_options_and_format(global.output);
     let request = VolumeCreate {
         name: args.name.unwrap_or_default(),
         driver: args.driver,
-        driver_opts: pairs(&options),
-        labels: pairs(&args.label),
+        driver_opts: parse_key_values(&options),
+        labels: parse_key_values(&args.label),
     };
     let created = client(global)?.create_volume(&request).await?;
     match output {
@@ -223,7 +225,7 @@ async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome 
 }
 
 async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
-    let mut rows = client(global)?.volumes(&filters(&args.filter)?).await?;
+    let mut rows = client(global)?.volumes(&parse_filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if let Some(template) = &args.template {
         let fields = rows
@@ -240,7 +242,7 @@ async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
         }
         Output::Text => {
             let lines = rows.into_iter().map(|row| vec![row.driver, row.name]);
-            print(&output::columns(&["DRIVER", "VOLUME NAME"], lines))?;
+            print(&output::format_table(&["DRIVER", "VOLUME NAME"], lines))?;
         }
     }
     Ok(0)
@@ -252,7 +254,7 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
             "--gateway and --ip-range each need a matching --subnet".to_owned(),
         ));
     }
-    let (driver_options, output) = args.options.split(global.output);
+    let (driver_options, output) = args.options.split_options_and_format(global.output);
     let subnet = |(index, subnet): (usize, &String)| {
         let gateway = args.gateway.get(index).cloned();
         (subnet.clone(), gateway, args.ip_range.get(index).cloned())
@@ -264,8 +266,8 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
         internal: args.internal,
         attachable: args.attachable,
         ipv6: args.ipv6,
-        options: pairs(&driver_options),
-        labels: pairs(&args.label),
+        options: parse_key_values(&driver_options),
+        labels: parse_key_values(&args.label),
     };
     let id = client(global)?.create_network(&options).await?;
     match output {
@@ -276,9 +278,9 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
 }
 
 async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
-    let mut rows = client(global)?.networks(&filters(&args.filter)?).await?;
+    let mut rows = client(global)?.networks(&parse_filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
-    let width = width(args.no_trunc);
+    let width = column_width_mode(args.no_trunc);
     if let Some(template) = &args.template {
         const TITLES: [(&str, &str); 4] = [
             ("ID", "NETWORK ID"),
@@ -287,7 +289,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
             ("Scope", "SCOPE"),
         ];
         let fields = rows.into_iter().map(|row| {
-            let id = output::id(&row.id, width);
+            let id = output::format_id(&row.id, width);
             vec![
                 ("ID", id),
                 ("Name", row.name),
@@ -303,15 +305,15 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
         Output::Text if args.quiet => {
             let ids: String = rows
                 .iter()
-                .map(|row| format!("{}\n", output::id(&row.id, width)))
+                .map(|row| format!("{}\n", output::format_id(&row.id, width)))
                 .collect();
             print(&ids)?;
         }
         Output::Text => {
             let lines = rows
                 .into_iter()
-                .map(|row| vec![output::id(&row.id, width), row.name, row.driver, row.scope]);
-            print(&output::columns(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines))?;
+                .map(|row| vec![output::format_id(&row.id, width), row.name, row.driver, row.scope]);
+            print(&output::format_table(&["NETWORK ID", "NAME", "DRIVER", "SCOPE"], lines))?;
         }
     }
     Ok(0)
@@ -328,7 +330,7 @@ async fn disk_usage(global: &GlobalFlags) -> Outcome {
             kind.to_owned(),
             total.to_string(),
             active.to_string(),
-            output::size(size.max(0)),
+            output::format_size(size.max(0)),
         ]
     };
     let used_images = usage.images.iter().filter(|row| row.containers > 0).count();
@@ -351,7 +353,7 @@ async fn disk_usage(global: &GlobalFlags) -> Outcome {
             usage.builder_size,
         ),
     ];
-    print(&output::columns(
+    print(&output::format_table(
         &["TYPE", "TOTAL", "ACTIVE", "SIZE"],
         lines.into_iter(),
     ))?;

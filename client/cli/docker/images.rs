@@ -11,17 +11,17 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::args::{GlobalFlags, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
 use crate::docker::containers::files::name_and_tag;
-use crate::docker::containers::{client, now, width};
+use crate::docker::containers::{client, column_width_mode, now};
 use crate::docker::output;
 use crate::exit::{self, Failure, Outcome};
 use crate::format::Format;
 use crate::terminal::{print, print_line, report};
 
 pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
-    let mut filters = crate::docker::containers::filters(&args.filter)?;
+    let mut filters = crate::docker::containers::parse_filters(&args.filter)?;
     filters.extend(args.reference.map(|reference| ("reference".to_owned(), reference)));
     let rows = client(global)?.images(&filters).await?;
-    let width = width(args.no_trunc);
+    let width = column_width_mode(args.no_trunc);
     if let Some(format) = &args.template {
         let shown = rows.iter().flat_map(|row| output::image_rows(row, width, now()));
         Format::new(format)?.print(&output::IMAGE_TITLES, shown.collect())?;
@@ -31,10 +31,10 @@ pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
         Output::Json => print_line(&serde_json::to_string(&rows)?)?,
         Output::Text if args.quiet => {
             for row in &rows {
-                print_line(&output::id(&row.id, width))?;
+                print_line(&output::format_id(&row.id, width))?;
             }
         }
-        Output::Text => print(&output::images(&rows, width, args.digests, now()))?,
+        Output::Text => print(&output::image_table(&rows, width, args.digests, now()))?,
     }
     Ok(0)
 }

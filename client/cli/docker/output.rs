@@ -21,8 +21,8 @@ pub(crate) enum Width {
 }
 
 /// Formats the container table; `now` is in Unix seconds.
-pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> String {
-    let mut table = table(&[
+pub(crate) fn container_table(rows: &[ContainerSummary], width: Width, now: i64) -> String {
+    let mut table = new_table(&[
         "CONTAINER ID",
         "IMAGE",
         "COMMAND",
@@ -34,12 +34,12 @@ pub(crate) fn containers(rows: &[ContainerSummary], width: Width, now: i64) -> S
     for row in rows {
         let names: Vec<&str> = row.names.iter().map(|name| name.trim_start_matches('/')).collect();
         table.add_row([
-            id(&row.id, width),
+            format_id(&row.id, width),
             image_name(&row.image, width),
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
-            format!("{} ago", age(now - row.created)),
+            format!("{} ago", format_age(now - row.created)),
             row.status.clone(),
-            ports(&row.ports),
+            format_ports(&row.ports),
             names.join(","),
         ]);
     }
@@ -84,7 +84,7 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
         name.clone()
     });
     vec![
-        ("ID", id(&row.id, width)),
+        ("ID", format_id(&row.id, width)),
         ("Names", names.collect::<Vec<_>>().join(",")),
         ("Image", image_name(&row.image, width)),
         (
@@ -92,11 +92,11 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
         ),
         ("CreatedAt", format_timestamp(row.created)),
-        ("RunningFor", format!("{} ago", age(now - row.created))),
-        ("Ports", ports(&row.ports)),
+        ("RunningFor", format!("{} ago", format_age(now - row.created))),
+        ("Ports", format_ports(&row.ports)),
         ("State", row.state.clone()),
         ("Status", row.status.clone()),
-        ("Size", size(row.size_rw.unwrap_or_default())),
+        ("Size", format_size(row.size_rw.unwrap_or_default())),
         ("Labels", labels.collect::<Vec<_>>().join(",")),
         ("Mounts", mounts.collect::<Vec<_>>().join(",")),
         (
@@ -130,7 +130,7 @@ struct ImageNameRow {
 }
 
 /// One row per tag, with its repository's digest, plus one per untagged digest; always at least one row.
-fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
+fn image_name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
     const NONE: &str = "<none>";
     let digests: Vec<(&str, &str)> = row
         .repo_digests
@@ -170,16 +170,16 @@ fn name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
 pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row> {
     let one = |name: ImageNameRow| {
         vec![
-            ("ID", id(&row.id, width)),
+            ("ID", format_id(&row.id, width)),
             ("Repository", name.repository),
             ("Tag", name.tag),
             ("Digest", name.digest),
-            ("CreatedSince", format!("{} ago", age(now - row.created))),
+            ("CreatedSince", format!("{} ago", format_age(now - row.created))),
             ("CreatedAt", format_timestamp(row.created)),
-            ("Size", size(row.size)),
+            ("Size", format_size(row.size)),
         ]
     };
-    name_rows(row).into_iter().map(one).collect()
+    image_name_rows(row).into_iter().map(one).collect()
 }
 
 /// Flattens text to one line and truncates it if too long.
@@ -195,7 +195,7 @@ fn single_line(text: &str, width: Width, max_chars: usize) -> String {
 pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
     /// Length of a truncated description.
     const MAX_DESCRIPTION_CHARS: usize = 45;
-    let mut table = table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
+    let mut table = new_table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for row in rows {
         table.add_row([
             row.name.clone(),
@@ -208,38 +208,44 @@ pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
 }
 
 /// Formats an image's build history; `now` is in Unix seconds.
-pub(crate) fn history(steps: &[ImageHistoryItem], width: Width, now: i64) -> String {
+pub(crate) fn history_table(steps: &[ImageHistoryItem], width: Width, now: i64) -> String {
     /// Length of a truncated instruction.
     const MAX_INSTRUCTION_CHARS: usize = 45;
-    let mut table = table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
+    let mut table = new_table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
     for step in steps {
         let by = single_line(&step.created_by, width, MAX_INSTRUCTION_CHARS);
         let created = if step.created > 0 {
-            format!("{} ago", age(now - step.created))
+            format!("{} ago", format_age(now - step.created))
         } else {
             "N/A".to_owned()
         };
-        table.add_row([id(&step.id, width), created, by, size(step.size), step.comment.clone()]);
+        table.add_row([
+            format_id(&step.id, width),
+            created,
+            by,
+            format_size(step.size),
+            step.comment.clone(),
+        ]);
     }
     render(&table)
 }
 
 /// Formats the image table, optionally with digests; `now` is in Unix seconds.
-pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i64) -> String {
+pub(crate) fn image_table(rows: &[ImageSummary], width: Width, digests: bool, now: i64) -> String {
     let mut header = vec!["REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "SIZE"];
     if !digests {
         header.remove(2);
     }
-    let mut table = table(&header);
+    let mut table = new_table(&header);
     for row in rows {
-        for name in name_rows(row) {
+        for name in image_name_rows(row) {
             let mut line = vec![
                 name.repository,
                 name.tag,
                 name.digest,
-                id(&row.id, width),
-                format!("{} ago", age(now - row.created)),
-                size(row.size),
+                format_id(&row.id, width),
+                format!("{} ago", format_age(now - row.created)),
+                format_size(row.size),
             ];
             if !digests {
                 line.remove(2);
@@ -251,8 +257,8 @@ pub(crate) fn images(rows: &[ImageSummary], width: Width, digests: bool, now: i6
 }
 
 /// Formats rows as a table with a header.
-pub(crate) fn columns(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = table(header);
+pub(crate) fn format_table(header: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
+    let mut table = new_table(header);
     for line in lines {
         table.add_row(line);
     }
@@ -260,7 +266,7 @@ pub(crate) fn columns(header: &[&str], lines: impl Iterator<Item = Vec<String>>)
 }
 
 /// Formats the engine's system information.
-pub(crate) fn info(info: &SystemInfo) -> String {
+pub(crate) fn format_info(info: &SystemInfo) -> String {
     let lines = [
         ("Name", info.name.clone()),
         ("ID", info.id.clone()),
@@ -279,7 +285,7 @@ pub(crate) fn info(info: &SystemInfo) -> String {
         ("Operating system", info.operating_system.clone()),
         ("Architecture", info.architecture.clone()),
         ("CPUs", info.ncpu.to_string()),
-        ("Memory", size(info.mem_total)),
+        ("Memory", format_size(info.mem_total)),
         ("Data directory", info.docker_root_dir.clone()),
     ];
     let mut text = String::new();
@@ -293,7 +299,7 @@ pub(crate) fn info(info: &SystemInfo) -> String {
 }
 
 /// Formats an ID in full or truncated form.
-pub(crate) fn id(id: &str, width: Width) -> String {
+pub(crate) fn format_id(id: &str, width: Width) -> String {
     match width {
         Width::Full => id.to_owned(),
         Width::Short => {
@@ -306,7 +312,7 @@ pub(crate) fn id(id: &str, width: Width) -> String {
 /// An untagged image is shown by its ID.
 fn image_name(name: &str, width: Width) -> String {
     if name.starts_with("sha256:") {
-        id(name, width)
+        format_id(name, width)
     } else {
         name.to_owned()
     }
@@ -322,7 +328,7 @@ fn shorten(text: &str, limit: usize, width: Width) -> String {
 }
 
 /// Formats a container's ports like docker's client.
-pub(crate) fn ports(ports: &[PortSummary]) -> String {
+pub(crate) fn format_ports(ports: &[PortSummary]) -> String {
     let mut texts: Vec<String> = ports
         .iter()
         .map(|port| {
@@ -339,7 +345,7 @@ pub(crate) fn ports(ports: &[PortSummary]) -> String {
 }
 
 /// Formats an age in human-readable form.
-pub(crate) fn age(seconds: i64) -> String {
+pub(crate) fn format_age(seconds: i64) -> String {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
@@ -360,7 +366,7 @@ pub(crate) fn age(seconds: i64) -> String {
 }
 
 /// Formats a size in powers of 1000 with three significant digits, like docker's client.
-pub(crate) fn size(bytes: i64) -> String {
+pub(crate) fn format_size(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     let mut unit = 0;
     let mut divisor: i64 = 1;
@@ -383,7 +389,7 @@ pub(crate) fn size(bytes: i64) -> String {
     format!("{number}{}", UNITS[unit])
 }
 
-fn table(header: &[&str]) -> Table {
+fn new_table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(header);
@@ -428,11 +434,11 @@ mod tests {
             ..ContainerSummary::default()
         };
         assert_eq!(
-            containers(&[row], Width::Short, 1005),
+            container_table(&[row], Width::Short, 1005),
             "CONTAINER ID   IMAGE   COMMAND                  CREATED         STATUS         PORTS                          NAMES\n\
              0123456789ab   app     \"httpd -f -p 80 and …\"   5 seconds ago   Up 5 seconds   0.0.0.0:8000->80/tcp, 53/udp   web\n"
         );
-        assert!(containers(&[], Width::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
+        assert!(container_table(&[], Width::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
     }
 
     #[test]
@@ -445,7 +451,7 @@ mod tests {
             ..ImageSummary::default()
         };
         assert_eq!(
-            images(&[row], Width::Short, false, 3600 * 5),
+            image_table(&[row], Width::Short, false, 3600 * 5),
             "REPOSITORY   TAG      IMAGE ID       CREATED       SIZE\n\
              app          latest   0123456789ab   5 hours ago   1.23MB\n\
              r:5000/app   1        0123456789ab   5 hours ago   1.23MB\n"
@@ -467,7 +473,7 @@ mod tests {
             (100 * 86_400, "3 months"),
             (800 * 86_400, "2 years"),
         ] {
-            assert_eq!(age(seconds), expected);
+            assert_eq!(format_age(seconds), expected);
         }
         for (bytes, expected) in [
             (0, "0B"),
@@ -478,7 +484,7 @@ mod tests {
             (123_456_789, "123MB"),
             (8_589_934_592, "8.58GB"),
         ] {
-            assert_eq!(size(bytes), expected);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 }

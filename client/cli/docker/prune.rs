@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::args::{GlobalFlags, Output, PruneArgs, SystemPruneArgs};
-use crate::docker::containers::{client, filters};
+use crate::docker::containers::{client, parse_filters};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{confirm_removal, print_line};
@@ -25,7 +25,7 @@ struct PruneSummary {
 
 async fn remove_unused(global: &GlobalFlags, args: &PruneArgs, kind: PruneKind) -> Result<PruneSummary, Failure> {
     let client = client(global)?;
-    let mut prune_filters = filters(&args.filter)?;
+    let mut prune_filters = parse_filters(&args.filter)?;
     Ok(match kind {
         PruneKind::Containers => {
             let pruned = client.prune_containers(&prune_filters).await?;
@@ -140,7 +140,7 @@ fn show_removed(global: &GlobalFlags, removed: &PruneSummary) -> Outcome {
         print_line(name)?;
     }
     let bytes = i64::try_from(removed.bytes).unwrap_or(i64::MAX);
-    print_line(&format!("Total reclaimed space: {}", output::size(bytes)))?;
+    print_line(&format!("Total reclaimed space: {}", output::format_size(bytes)))?;
     Ok(0)
 }
 

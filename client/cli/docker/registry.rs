@@ -12,14 +12,14 @@ use tokio::io::AsyncRead;
 use crate::args::{
     GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
-use crate::docker::containers::{client, filters, now, width};
+use crate::docker::containers::{client, column_width_mode, now, parse_filters};
 use crate::docker::docker_config;
 use crate::docker::docker_config::DockerConfig;
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::password;
 use crate::progress::Progress;
-use crate::terminal::{note, print, print_line, report};
+use crate::terminal::{eprint_line, print, print_line, report};
 
 /// A registry's credentials, encoded for the `X-Registry-Auth` header.
 pub(crate) fn credentials_for(registry: &str) -> Option<String> {
@@ -60,13 +60,13 @@ fn print_name(global: &GlobalFlags, name: &str) -> Outcome {
 
 pub(crate) async fn search(global: &GlobalFlags, args: SearchArgs) -> Outcome {
     let credentials = credentials_for(searched_registry(&args.term));
-    let search_filters = filters(&args.filter)?;
+    let search_filters = parse_filters(&args.filter)?;
     let client = client(global)?;
     let results = client.search(&args.term, args.limit, &search_filters, credentials.as_deref());
     let results = results.await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&results)?)?,
-        Output::Text => print(&output::search_results(&results, width(args.no_trunc)))?,
+        Output::Text => print(&output::search_results(&results, column_width_mode(args.no_trunc)))?,
     }
     Ok(0)
 }
@@ -75,7 +75,7 @@ pub(crate) async fn search(global: &GlobalFlags, args: SearchArgs) -> Outcome {
 pub(crate) async fn pull_for_create(client: &EngineClient, image: &str, quiet: bool) -> Result<(), Failure> {
     let name = parse_reference(image)?;
     if !quiet {
-        note(&format!("Unable to find image '{}' locally", name.familiar()));
+        eprint_line(&format!("Unable to find image '{}' locally", name.familiar_string()));
     }
     let options = PullOptions {
         credentials: credentials_for(name.registry()),
@@ -141,22 +141,22 @@ async fn open(path: &Path) -> Result<tokio::fs::File, Failure> {
 
 pub(crate) async fn history(global: &GlobalFlags, args: HistoryArgs) -> Outcome {
     let steps = client(global)?.history(&args.image).await?;
-    let shown = width(args.no_trunc);
+    let shown = column_width_mode(args.no_trunc);
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&steps)?)?,
         Output::Text if args.quiet => {
             for step in &steps {
-                print_line(&output::id(&step.id, shown))?;
+                print_line(&output::format_id(&step.id, shown))?;
             }
         }
-        Output::Text => print(&output::history(&steps, shown, now()))?,
+        Output::Text => print(&output::history_table(&steps, shown, now()))?,
     }
     Ok(0)
 }
 
 pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
     let serveraddress = login_key(args.server.as_deref().unwrap_or_default()).to_owned();
-    let prompt = |text: &str| crate::terminal::note_part(text);
+    let prompt = |text: &str| crate::terminal::write_stderr(text);
     let username = match args.username {
         Some(username) => username,
         None if args.password_stdin => {

@@ -83,7 +83,7 @@ pub(crate) fn create_request(args: &RunArgs, local_env: &Environment<'_>) -> Res
     if !matches!(network.as_str(), "host" | "none") && !network.starts_with("container:") {
         networking_config
             .endpoints_config
-            .insert(network.clone(), Some(endpoint(args)));
+            .insert(network.clone(), Some(endpoint_settings(args)));
     }
     host_config.links = non_empty(&args.link);
     host_config.network_mode = network;
@@ -117,7 +117,7 @@ fn container_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<Conta
         volumes: PathSet::new(),
         working_dir: args.workdir.clone().unwrap_or_default(),
         entrypoint: args.entrypoint.clone().map(|program| Words(vec![program])),
-        labels: pairs("--label", &args.label, true)?,
+        labels: parse_key_values("--label", &args.label, true)?,
         stop_signal: args.stop_signal.clone().unwrap_or_default(),
         stop_timeout: args.stop_timeout,
         ..ContainerConfig::default()
@@ -142,7 +142,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         cap_drop: extra_flags::capabilities(&args.cap_drop),
         security_opt: non_empty(&security_options(args, local_env)?),
         group_add: non_empty(&args.group_add),
-        devices: devices(&args.device),
+        devices: parse_devices(&args.device),
         device_cgroup_rules: non_empty(&args.device_cgroup_rule),
         pid_mode: args.pid.clone().unwrap_or_default(),
         ipc_mode: args.ipc.clone().unwrap_or_default(),
@@ -153,7 +153,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         dns_search: non_empty(&args.dns_search),
         dns_options: non_empty(&args.dns_option),
         extra_hosts: non_empty(&extra_flags::extra_hosts(&args.add_host)?),
-        tmpfs: tmpfs(&args.tmpfs),
+        tmpfs: parse_tmpfs(&args.tmpfs),
         shm_size: size("--shm-size", &args.shm_size)?,
         memory: size("--memory", &args.memory)?,
         memory_swap: size("--memory-swap", &args.memory_swap)?,
@@ -167,7 +167,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         pids_limit: args.pids_limit,
         ulimits: Some(ulimits(&args.ulimit)?).filter(|limits| !limits.is_empty()),
         oom_score_adj: args.oom_score_adj.unwrap_or(0),
-        sysctls: pairs("--sysctl", &args.sysctl, false)?,
+        sysctls: parse_key_values("--sysctl", &args.sysctl, false)?,
         init: args.init.then_some(true),
         restart_policy: restart_policy(args.restart.as_deref())?,
         ..HostConfig::default()
@@ -175,7 +175,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
 }
 
 /// Parses `--device` values: `DEVICE`, `DEVICE:DIR`, `DEVICE:rwm` or `DEVICE:DIR:rwm`.
-fn devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
+fn parse_devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
     let mapping = |text: &String| {
         let parts: Vec<&str> = text.splitn(3, ':').collect();
         let (inside, access) = match parts.get(1..).unwrap_or_default() {
@@ -195,7 +195,7 @@ fn devices(texts: &[String]) -> Option<Vec<DeviceMapping>> {
 }
 
 /// The container's network endpoint settings.
-fn endpoint(args: &RunArgs) -> EndpointSettings {
+fn endpoint_settings(args: &RunArgs) -> EndpointSettings {
     let fixed = args.ip.is_some() || args.ip6.is_some();
     EndpointSettings {
         aliases: non_empty(&args.network_alias),
@@ -249,7 +249,7 @@ pub(crate) fn environment(
     Ok(variables)
 }
 
-fn pairs(flag: &'static str, texts: &[String], bare: bool) -> Result<BTreeMap<String, String>, FlagError> {
+fn parse_key_values(flag: &'static str, texts: &[String], bare: bool) -> Result<BTreeMap<String, String>, FlagError> {
     let pair = |text: &String| match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         None if bare && !text.is_empty() => Ok((text.clone(), String::new())),
@@ -258,7 +258,7 @@ fn pairs(flag: &'static str, texts: &[String], bare: bool) -> Result<BTreeMap<St
     texts.iter().map(pair).collect()
 }
 
-fn tmpfs(texts: &[String]) -> BTreeMap<String, String> {
+fn parse_tmpfs(texts: &[String]) -> BTreeMap<String, String> {
     let pair = |text: &String| match text.split_once(':') {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text.clone(), String::new()),

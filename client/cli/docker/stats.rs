@@ -30,7 +30,7 @@ pub(crate) async fn unpause(global: &GlobalFlags, args: UnpauseArgs) -> Outcome 
 }
 
 pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
-    let (container, arguments) = args.split();
+    let (container, arguments) = args.container_and_ps_args();
     let found = client(global)?.top(container, &arguments).await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&found)?)?,
@@ -66,7 +66,7 @@ pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
             let titles = [
                 "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
             ];
-            let rows: Vec<Vec<String>> = now.iter().map(|stats| row(stats).to_vec()).collect();
+            let rows: Vec<Vec<String>> = now.iter().map(|stats| format_stats_row(stats).to_vec()).collect();
             print(&table(&titles.map(ToOwned::to_owned), &rows))?;
         }
     }
@@ -82,7 +82,7 @@ async fn sample(client: &EngineClient, names: &[String]) -> Result<Vec<Container
 }
 
 /// Memory usage excludes inactive page cache, as in docker.
-fn row(stats: &ContainerStats) -> [String; 9] {
+fn format_stats_row(stats: &ContainerStats) -> [String; 9] {
     let memory = &stats.memory_stats;
     let inactive = memory
         .stats
@@ -103,12 +103,12 @@ fn row(stats: &ContainerStats) -> [String; 9] {
     [
         stats.name.trim_start_matches('/').to_owned(),
         cpu_percent(stats),
-        bytes(used),
-        bytes(memory.limit),
-        bytes(network(|stats| stats.rx_bytes)),
-        bytes(network(|stats| stats.tx_bytes)),
-        bytes(io('r')),
-        bytes(io('w')),
+        format_bytes(used),
+        format_bytes(memory.limit),
+        format_bytes(network(|stats| stats.rx_bytes)),
+        format_bytes(network(|stats| stats.tx_bytes)),
+        format_bytes(io('r')),
+        format_bytes(io('w')),
         stats.pids_stats.current.to_string(),
     ]
 }
@@ -129,7 +129,7 @@ const TITLES: [(&str, &str); 9] = [
 /// A container's statistics as template fields, named as in docker.
 fn template_row(stats: &ContainerStats) -> Row {
     const SHORT_ID_LEN: usize = 12;
-    let [name, load, used, limit, received, sent, read, written, processes] = row(stats);
+    let [name, load, used, limit, received, sent, read, written, processes] = format_stats_row(stats);
     let short: String = stats.id.chars().take(SHORT_ID_LEN).collect();
     let memory = &stats.memory_stats;
     let share = u128::from(memory.usage) * 10_000;
@@ -158,7 +158,7 @@ fn cpu_percent(stats: &ContainerStats) -> String {
 }
 
 /// Formats a byte count in binary units with one decimal.
-fn bytes(count: u64) -> String {
+fn format_bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
     let mut tenths = u128::from(count) * 10;
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn formats_bytes_tables_and_cpu_percent() {
-        assert_eq!(bytes(1023), "1023B");
-        assert_eq!(bytes(64 * 1024 * 1024), "64.0MiB");
-        assert_eq!(bytes(1536), "1.5KiB");
+        assert_eq!(format_bytes(1023), "1023B");
+        assert_eq!(format_bytes(64 * 1024 * 1024), "64.0MiB");
+        assert_eq!(format_bytes(1536), "1.5KiB");
         let titles = ["A", "LONG"].map(ToOwned::to_owned);
         let row = ["value", "x"].map(ToOwned::to_owned).to_vec();
         assert_eq!(table(&titles, &[row]), "A       LONG\nvalue   x\n");

@@ -22,7 +22,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
     if let Some(template) = &args.template {
         // Templates use docker's field names.
         let document = json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
-        print(&Format::new(template)?.document(&document)?)?;
+        print(&Format::new(template)?.render_object(&document)?)?;
         return Ok(code);
     }
     if global.output == Output::Json {
@@ -48,12 +48,12 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
 pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
     let info = client(global)?.info().await?;
     if let Some(template) = &args.template {
-        print(&Format::new(template)?.document(&info)?)?;
+        print(&Format::new(template)?.render_object(&info)?)?;
         return Ok(0);
     }
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&info)?)?,
-        Output::Text => print(&output::info(&info))?,
+        Output::Text => print(&output::format_info(&info))?,
     }
     Ok(0)
 }

@@ -13,12 +13,12 @@ pub(crate) fn check(text: &str) -> Result<(), (usize, String)> {
     let mut open: Vec<Block<'_>> = Vec::new();
     let (mut rest, mut line) = (text, 1);
     while let Some((before, action)) = rest.split_once("{{") {
-        line += lines(before);
+        line += count_newlines(before);
         let Some((inside, after)) = split_action(action) else {
             return Ok(());
         };
-        step(&mut open, inside, line).map_err(|reason| (line, reason))?;
-        line += lines(&action[..action.len() - after.len()]);
+        update_open_blocks(&mut open, inside, line).map_err(|reason| (line, reason))?;
+        line += count_newlines(&action[..action.len() - after.len()]);
         rest = after;
     }
     match open.pop() {
@@ -27,11 +27,11 @@ pub(crate) fn check(text: &str) -> Result<(), (usize, String)> {
     }
 }
 
-fn lines(text: &str) -> usize {
+fn count_newlines(text: &str) -> usize {
     text.matches('\n').count()
 }
 
-fn step<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(), String> {
+fn update_open_blocks<'a>(open: &mut Vec<Block<'a>>, inside: &'a str, line: usize) -> Result<(), String> {
     let (keyword, remainder) = split_keyword(inside);
     match keyword {
         "if" | "with" | "range" | "define" | "block" => open.push(Block {

@@ -16,16 +16,16 @@ const MAX_EXAMPLES: usize = 3;
 /// A hint to print instead of clap's error message.
 pub(crate) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::InvalidSubcommand {
-        return misplaced(error, args);
+        return misplaced_flag_hint(error, args);
     }
     match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(name)) if path(error).is_empty() => other_tools::command(name),
+        Some(ContextValue::String(name)) if subcommand_path(error).is_empty() => other_tools::suggest_command(name),
         Some(_) | None => None,
     }
 }
 
 /// The subcommand path that an error refers to, taken from its usage line.
-fn path(error: &Error) -> Vec<String> {
+fn subcommand_path(error: &Error) -> Vec<String> {
     let Some(ContextValue::StyledStr(usage)) = error.get(ContextKind::Usage) else {
         return Vec::new();
     };
@@ -48,7 +48,7 @@ pub(crate) fn with_short_usage(mut error: Error) -> Error {
     if error.get(ContextKind::Usage).is_some() {
         let mut root = Cli::command();
         root.build();
-        if let Some(usage) = usage(&mut root, &path(&error)) {
+        if let Some(usage) = usage(&mut root, &subcommand_path(&error)) {
             error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
         }
     }
@@ -64,7 +64,7 @@ fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
 
 /// Hints for flags on the wrong side of the subcommand, and for other tools' flags. clap knows only the flags
 /// before a subcommand.
-fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
+fn misplaced_flag_hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument {
         return None;
     }
@@ -92,7 +92,7 @@ fn misplaced(error: &Error, args: &[OsString]) -> Option<String> {
         let command = command.to_string_lossy();
         return has(&&cli)
             .then(|| format!("{flag} must come before the command: berth {flag} … {command} …"))
-            .or_else(|| other_tools::flag(&command, flag));
+            .or_else(|| other_tools::suggest_flag(&command, flag));
     }
     let commands: Vec<&str> = cli.get_subcommands().filter(has).map(Command::get_name).collect();
     let (first, rest) = commands.split_first()?;
@@ -116,7 +116,7 @@ mod tests {
         let check = |line: &str| {
             let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             let error = Cli::try_parse_from(&args).map(drop).expect_err("no such flag there");
-            misplaced(&error, &args)
+            misplaced_flag_hint(&error, &args)
         };
         let hint = check("berth --data-dir /x dev").expect("a flag of some commands");
         assert!(

@@ -53,7 +53,7 @@ fn write(root: &Path) -> anyhow::Result<()> {
         (Shell::Fish, "usr/share/fish/vendor_completions.d", "berth.fish"),
         (Shell::Zsh, "usr/share/zsh/vendor-completions", "_berth"),
     ] {
-        let mut script = complete::script(shell);
+        let mut script = complete::completion_script(shell);
         if shell == Shell::Zsh {
             // For zsh the file must be the completion function itself, not a script that registers one.
             script.clear();
@@ -61,11 +61,11 @@ fn write(root: &Path) -> anyhow::Result<()> {
         }
         fs::write(ensure_dir(subdir)?.join(file), script)?;
     }
-    Ok(fs::write(ensure_dir("etc/default")?.join("berth"), settings())?)
+    Ok(fs::write(ensure_dir("etc/default")?.join("berth"), render_env_file())?)
 }
 
 /// The environment file: every server variable with its help text and default.
-fn settings() -> String {
+fn render_env_file() -> String {
     let mut text = ENV_FILE_HEADER.to_owned();
     let mut seen: HashSet<String> = PER_SERVICE_VARIABLES.map(str::to_owned).into();
     let command = Cli::command();
@@ -77,8 +77,8 @@ fn settings() -> String {
                 && seen.insert(variable.clone())
             {
                 text.push('\n');
-                comment(&mut text, &arg.get_help().map(ToString::to_string).unwrap_or_default());
-                let _ = writeln!(text, "#{variable}={}", value(arg));
+                append_comment(&mut text, &arg.get_help().map(ToString::to_string).unwrap_or_default());
+                let _ = writeln!(text, "#{variable}={}", default_value_text(arg));
             }
         }
     }
@@ -86,7 +86,7 @@ fn settings() -> String {
 }
 
 /// Appends word-wrapped comment lines.
-fn comment(text: &mut String, help: &str) {
+fn append_comment(text: &mut String, help: &str) {
     let mut width = 0;
     for word in help.split_whitespace() {
         if width == 0 || width + 1 + word.len() > WIDTH {
@@ -103,7 +103,7 @@ fn comment(text: &mut String, help: &str) {
     text.push('\n');
 }
 
-fn value(arg: &Arg) -> String {
+fn default_value_text(arg: &Arg) -> String {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         return "false".to_owned();
     }
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn env_file_lists_defaults_commented_out() {
-        let text = settings();
+        let text = render_env_file();
         assert!(
             text.lines().all(|line| line.is_empty() || line.starts_with('#')),
             "{text}"

@@ -11,12 +11,12 @@ use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
 use crate::docker::containers::client;
 use crate::docker::output;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirm, note, print, print_line};
+use crate::terminal::{confirm, eprint_line, print, print_line};
 
 /// Poll interval for the progress of container moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of polls while waiting for a drained host to report no running containers.
-const FINAL_POLLS: usize = 30;
+const MAX_EMPTY_HOST_POLLS: usize = 30;
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     let engine = client(global)?;
@@ -32,7 +32,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     engine.change_host(&args.name, &change).await?;
     let name = find_host(&engine, &args.name).await?.host.name;
     if args.undo {
-        note(&format!(
+        eprint_line(&format!(
             "{name} gets containers again; berth rebalance moves some there"
         ));
         return Ok(0);
@@ -49,12 +49,12 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     };
     rows.retain(|row| followed.contains(&row.id) && has_failed(row));
     for row in rows.iter().filter(|row| row.host != name) {
-        note(&format!("{} {}", row.name, row.waits));
+        eprint_line(&format!("{} {}", row.name, row.waits));
     }
     if rows.is_empty() {
         return report_remaining_containers(&engine, &name).await;
     }
-    note(&format!(
+    eprint_line(&format!(
         "{name} is drained, but not all of its containers run elsewhere: see berth why {}",
         rows[0].name
     ));
@@ -85,11 +85,11 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                 .iter()
                 .filter(|row| pending.contains_key(&row.id) && row.host != name);
             for row in begun {
-                note(&format!(
+                eprint_line(&format!(
                     "{} had begun to move, and continues to {}{}",
                     row.name,
                     row.host,
-                    left_volumes_suffix(row)
+                    volumes_left_behind_note(row)
                 ));
             }
             return Err(Failure::usage(format!("{name} is no longer drained")));
@@ -105,7 +105,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                         "{} moved to {}{}",
                         row.name,
                         row.host,
-                        left_volumes_suffix(row)
+                        volumes_left_behind_note(row)
                     ))?;
                 }
                 // The caller reports this failure.
@@ -130,7 +130,7 @@ fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a St
 }
 
 /// Message suffix for a move that left anonymous volumes on the old host.
-fn left_volumes_suffix(row: &PlacementRow) -> String {
+fn volumes_left_behind_note(row: &PlacementRow) -> String {
     let reason = row.reasons.iter().find(|reason| reason.starts_with(LEFT_DATA));
     reason.map(|reason| format!("; {reason}")).unwrap_or_default()
 }
@@ -138,25 +138,25 @@ fn left_volumes_suffix(row: &PlacementRow) -> String {
 /// Reports whether containers still run on a drained host.
 async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outcome {
     let mut running = 0;
-    for _ in 0..FINAL_POLLS {
+    for _ in 0..MAX_EMPTY_HOST_POLLS {
         let drained = find_host(engine, name).await?;
         running = drained.running;
         // Failed-over containers are no longer counted, but a partitioned host still runs them.
         if drained.silent.is_some() {
-            note(&format!(
+            eprint_line(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
             ));
             return Ok(FAILED);
         }
         if running == 0 {
-            note(&format!(
+            eprint_line(&format!(
                 "no container runs on {name}. berth drain --undo {name} lets it have some again"
             ));
             return Ok(0);
         }
         sleep(POLL_INTERVAL).await;
     }
-    note(&format!(
+    eprint_line(&format!(
         "{name} is drained, with {running} running that cannot move or belong to its own socket: berth -H cluster ps --filter node={name}"
     ));
     Ok(FAILED)
@@ -180,7 +180,7 @@ struct Progress(String);
 impl Progress {
     fn report(&mut self, row: &PlacementRow) {
         if !row.waits.is_empty() && self.0 != row.waits {
-            note(&format!("{} {}", row.name, row.waits));
+            eprint_line(&format!("{} {}", row.name, row.waits));
             self.0.clone_from(&row.waits);
         }
     }
@@ -193,12 +193,12 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&moves)?)?;
     } else if moves.is_empty() {
-        note("no move would make the hosts more even. Only containers that would fail over are moved");
+        eprint_line("no move would make the hosts more even. Only containers that would fail over are moved");
     } else {
         let lines = moves
             .iter()
             .map(|one| vec![one.names.join(", "), one.from.clone(), one.to.clone()]);
-        print(&output::columns(&["CONTAINERS", "FROM", "TO"], lines))?;
+        print(&output::format_table(&["CONTAINERS", "FROM", "TO"], lines))?;
     }
     let question = "Each container is stopped and recreated on the other host, losing the files that it has written.\n";
     if moves.is_empty() || args.dry_run || !args.force && !confirm(question, "nothing was moved")? {
@@ -225,15 +225,20 @@ async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String])
         match rows.iter().find(|row| !row.is_settled).ok_or(rows.first()) {
             Ok(row) => progress.report(row),
             Err(Some(row)) if row.host == planned.from => {
-                note(&format!(
+                eprint_line(&format!(
                     "{names} stayed on {}, since the cluster has changed or the move has failed: see berth why {}",
                     row.host, row.name
                 ));
                 return Ok(false);
             }
             Err(row) => {
-                row.into_iter()
-                    .for_each(|row| note(&format!("{names} moved to {}{}", row.host, left_volumes_suffix(row))));
+                row.into_iter().for_each(|row| {
+                    eprint_line(&format!(
+                        "{names} moved to {}{}",
+                        row.host,
+                        volumes_left_behind_note(row)
+                    ))
+                });
                 let troubled = rows.iter().find(|row| !row.waits.is_empty());
                 troubled.into_iter().for_each(|row| progress.report(row));
                 return Ok(troubled.is_none());

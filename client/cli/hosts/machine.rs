@@ -20,7 +20,7 @@ use berth_wire::cluster::{Machine, MachineDriver};
 use crate::args::{GlobalFlags, MachineCommand, MachineNames};
 use crate::docker::containers::client;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirm, note, print_line, report};
+use crate::terminal::{confirm, eprint_line, print_line, report};
 use shell::Shell;
 
 pub(super) async fn run(global: &GlobalFlags, command: MachineCommand) -> Outcome {
@@ -81,26 +81,26 @@ impl Machines {
             }
             MachineCommand::Active => print_line(&self.active().context("no active machine found")?.name)?,
             MachineCommand::Url(machine) => print_line(&show::url(self.find(&machine.name)?))?,
-            MachineCommand::Config(machine) => client_files::config(self.find(&machine.name)?)?,
-            MachineCommand::Env(args) => client_files::env(self, &args)?,
+            MachineCommand::Config(machine) => client_files::print_docker_flags(self.find(&machine.name)?)?,
+            MachineCommand::Env(args) => client_files::print_docker_env(self, &args)?,
             MachineCommand::Ssh { machine, command } => {
                 return run_interactive(Shell::for_machine(self.find_manageable(&machine)?)?.login(&command));
             }
             MachineCommand::Scp(args) => return run_interactive(shell::scp(self, &args)?),
             MachineCommand::Ip(names) => {
-                return Ok(self.each(&names, |machine| Ok(print_line(&machine.address)?)));
+                return Ok(self.for_each_machine(&names, |machine| Ok(print_line(&machine.address)?)));
             }
             MachineCommand::Start(names) => {
-                return Ok(self.each(&names, |one| start(self.find_manageable(&one.name)?)));
+                return Ok(self.for_each_machine(&names, |one| start(self.find_manageable(&one.name)?)));
             }
             MachineCommand::Stop(names) => {
-                return Ok(self.each(&names, |one| stop(self.find_manageable(&one.name)?, true)));
+                return Ok(self.for_each_machine(&names, |one| stop(self.find_manageable(&one.name)?, true)));
             }
             MachineCommand::Kill(names) => {
-                return Ok(self.each(&names, |one| stop(self.find_manageable(&one.name)?, false)));
+                return Ok(self.for_each_machine(&names, |one| stop(self.find_manageable(&one.name)?, false)));
             }
             MachineCommand::Restart(names) => {
-                return Ok(self.each(&names, |one| restart(self.find_manageable(&one.name)?)));
+                return Ok(self.for_each_machine(&names, |one| restart(self.find_manageable(&one.name)?)));
             }
             MachineCommand::RegenerateCerts { machines, force } => {
                 if force
@@ -109,7 +109,7 @@ impl Machines {
                         "nothing was changed",
                     )?
                 {
-                    return Ok(self.each(&machines, |one| {
+                    return Ok(self.for_each_machine(&machines, |one| {
                         create::regenerate_certs(self.find_manageable(&one.name)?)
                     }));
                 }
@@ -129,7 +129,7 @@ impl Machines {
     }
 
     /// Applies `action` to each machine, continuing after failures.
-    fn each(&self, names: &MachineNames, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
+    fn for_each_machine(&self, names: &MachineNames, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
         let failures = names
             .names
             .iter()
@@ -172,7 +172,9 @@ impl Machines {
                 MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
                     Ok(self.engine.remove_host(&machine.host, true).await?)
                 }
-                MachineDriver::Generic { .. } => Shell::for_machine(machine)?.service(&["berth", "leave"]).map(drop),
+                MachineDriver::Generic { .. } => Shell::for_machine(machine)?
+                    .run_service_action(&["berth", "leave"])
+                    .map(drop),
             };
         }
         if machine.driver.home().is_some() {
@@ -212,10 +214,10 @@ fn start(machine: &Machine) -> anyhow::Result<()> {
     } else {
         local::power_on(machine)?;
         let shell = Shell::for_machine(machine)?;
-        shell.service(&["name", &machine.name])?;
-        shell.service(&["start"])?;
+        shell.run_service_action(&["name", &machine.name])?;
+        shell.run_service_action(&["start"])?;
     }
-    note(&format!("Machine \"{}\" was started.", machine.name));
+    eprint_line(&format!("Machine \"{}\" was started.", machine.name));
     Ok(())
 }
 
@@ -228,7 +230,7 @@ fn stop(machine: &Machine, graceful: bool) -> anyhow::Result<()> {
     } else {
         local::shut_down(machine)?;
     }
-    note(&format!(
+    eprint_line(&format!(
         "Machine \"{}\" was {}.",
         machine.name,
         if graceful { "stopped" } else { "killed" }
@@ -241,7 +243,7 @@ fn restart(machine: &Machine) -> anyhow::Result<()> {
         return stop(machine, true).and_then(|()| start(machine));
     }
     Shell::for_machine(machine)?.run_power_action("reboot")?;
-    note(&format!("Machine \"{}\" is restarting.", machine.name));
+    eprint_line(&format!("Machine \"{}\" is restarting.", machine.name));
     Ok(())
 }
 
@@ -250,9 +252,9 @@ fn upgrade(machine: &Machine) -> anyhow::Result<()> {
     let shell = Shell::for_machine(machine)?;
     create::check_compatible(&shell)?;
     shell.install()?;
-    shell.service(&["restart"])?;
-    shell.service(&["settle"])?;
-    note(&format!(
+    shell.run_service_action(&["restart"])?;
+    shell.run_service_action(&["settle"])?;
+    eprint_line(&format!(
         "{} runs berth {}",
         machine.name,
         crate::docker::system::VERSION

@@ -19,7 +19,7 @@ use crate::lease::{Lease, Renewal};
 use crate::terminal::{print_line, report};
 use berth_discovery::follow::{Debounce, Follower, KeyValueMap, StoreBackoff};
 use key_based::KeyCandidate;
-use module_based::ModuleCandidate;
+use module_based::LeaderApiCandidate;
 
 /// Print each new leader immediately.
 const NO_DEBOUNCE: Debounce = Debounce {
@@ -67,7 +67,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
     leaders.follower = leaders.follower.silent();
     let (name, ttl) = (name.as_str(), args.ttl);
     if has_module {
-        let candidate = ModuleCandidate {
+        let candidate = LeaderApiCandidate {
             client,
             path,
             name,
@@ -89,7 +89,7 @@ async fn run_candidate(
     signals: &mut Signals,
 ) -> Outcome {
     let ended = tokio::select! {
-        ended = lead(client, candidate, name, &mut leaders) => ended.map(|never| match never {}),
+        ended = campaign_and_lead(client, candidate, name, &mut leaders) => ended.map(|never| match never {}),
         received = signals.next() => Ok(received.map(|_| 0)?),
     };
     let stepped_down = tokio::select! {
@@ -105,7 +105,7 @@ async fn run_candidate(
     ended
 }
 
-async fn lead(
+async fn campaign_and_lead(
     client: &EtcdClient,
     candidate: &impl Candidate,
     name: &str,

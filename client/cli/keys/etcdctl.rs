@@ -12,14 +12,14 @@ use berth_sdk::TlsFiles;
 use tokio::runtime::Builder;
 
 use self::commands::{CommandSpec, GLOBAL_FLAGS, UNSUPPORTED_COMMANDS, command_help, command_spec, help};
-use self::flags::{FlagValues, parse, reorder};
+use self::flags::{FlagValues, move_flags_to_front, parse};
 use crate::args::{
     DirArgs, GetArgs, HealthArgs, LsArgs, MemberCommand, MkArgs, RmArgs, SetArgs, UpdateArgs, WatchArgs,
 };
 use crate::discover;
 use crate::exit::{Failure, Outcome};
 use crate::keys::kv::{self, ConnectionConfig, DirRequest, KeyFormat, Session};
-use crate::terminal::{note, print, report};
+use crate::terminal::{eprint_line, print, report};
 
 /// The emulated etcdctl version. Scripts check it to choose flags.
 const VERSION: &str = "3.4.23";
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &[OsString]) -> u8 {
     execute(args).unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
             // etcdctl prints its errors without a program name prefix.
-            note(&format!("{error:#}"));
+            eprint_line(&format!("{error:#}"));
         }
         code
     })
@@ -103,7 +103,7 @@ fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
         return Ok(0);
     }
     let spec = command_spec(name).ok_or_else(|| unknown_command(name))?;
-    let (flags, args) = match parse(spec.flags, &reorder(spec.flags, rest)) {
+    let (flags, args) = match parse(spec.flags, &move_flags_to_front(spec.flags, rest)) {
         Ok(parsed) => parsed,
         Err(reason) => {
             print(&format!("Incorrect Usage: {reason}\n\n{}", command_help(spec)))?;
@@ -124,7 +124,7 @@ fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
 /// Builds the store session from the flags and environment variables.
 fn session(global: &FlagValues) -> Result<Session, Failure> {
     let domain = global
-        .text("discovery-srv")
+        .string_value("discovery-srv")
         .or_else(|| env_var("ETCDCTL_DISCOVERY_SRV"));
     let discovered = domain.map(|domain| {
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -134,13 +134,13 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
     let discovered = discovered
         .transpose()?
         .map(|discovered| filter_insecure_endpoints(&discovered, global.is_set("insecure-discovery")));
-    let file = |flag, name| global.text(flag).or_else(|| env_var(name)).map(PathBuf::from);
+    let file = |flag, name| global.string_value(flag).or_else(|| env_var(name)).map(PathBuf::from);
     let endpoints = global
-        .text("endpoints")
+        .string_value("endpoints")
         .or_else(|| env_var("ETCDCTL_ENDPOINTS"))
-        .or_else(|| global.text("endpoint"))
+        .or_else(|| global.string_value("endpoint"))
         .or_else(|| env_var("ETCDCTL_ENDPOINT"))
-        .or_else(|| global.text("peers"))
+        .or_else(|| global.string_value("peers"))
         .or_else(|| env_var("ETCDCTL_PEERS"));
     let endpoints = match discovered.filter(|discovered| !discovered.is_empty()) {
         Some(discovered) => discovered,
@@ -148,10 +148,10 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
     };
     let connection = ConnectionConfig {
         endpoints,
-        request_timeout: Some(global.time("timeout").unwrap_or(DEFAULT_TIMEOUT)),
-        total_timeout: Some(global.time("total-timeout").unwrap_or(DEFAULT_TOTAL_TIMEOUT)),
+        request_timeout: Some(global.duration_value("timeout").unwrap_or(DEFAULT_TIMEOUT)),
+        total_timeout: Some(global.duration_value("total-timeout").unwrap_or(DEFAULT_TOTAL_TIMEOUT)),
         debug: global.is_set("debug"),
-        user: global.text("username").or_else(|| env_var("ETCDCTL_USERNAME")),
+        user: global.string_value("username").or_else(|| env_var("ETCDCTL_USERNAME")),
         tls: TlsFiles {
             ca: file("ca-file", "ETCDCTL_CA_FILE"),
             cert: file("cert-file", "ETCDCTL_CERT_FILE"),
@@ -159,7 +159,7 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
             insecure: false,
         },
     };
-    let output_format = match global.text("output").as_deref() {
+    let output_format = match global.string_value("output").as_deref() {
         None | Some("simple") => KeyFormat::Simple,
         Some("extended") => KeyFormat::Extended,
         Some("json") => KeyFormat::Json,
@@ -213,7 +213,7 @@ impl Invocation {
 
     fn key(&self, session: &Session) -> Result<String, Failure> {
         let key = self.args.first().cloned();
-        key.ok_or_else(|| session.usage("key required"))
+        key.ok_or_else(|| session.usage_error("key required"))
     }
 
     fn ttl(&self) -> Option<u64> {
@@ -222,7 +222,7 @@ impl Invocation {
 
     /// The index for a compare-and-swap or compare-and-delete. As in etcdctl, 0 means unset and a negative
     /// value wraps around.
-    fn index(&self, flag: &str) -> Option<u64> {
+    fn prev_index_flag(&self, flag: &str) -> Option<u64> {
         let index = self.flags.number(flag).cast_unsigned();
         (index != 0).then_some(index)
     }
@@ -258,8 +258,8 @@ impl Invocation {
                     update: false,
                     dir: false,
                     refresh: false,
-                    swap_with_value: self.flags.text("swap-with-value"),
-                    swap_with_index: self.index("swap-with-index"),
+                    swap_with_value: self.flags.string_value("swap-with-value"),
+                    swap_with_index: self.prev_index_flag("swap-with-index"),
                 };
                 kv::set(session, args).await
             }
@@ -274,9 +274,9 @@ impl Invocation {
                 kv::mk(session, args).await
             }
             "update" => kv::update(session, UpdateArgs { key, value, ttl }).await,
-            "mkdir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Create).await,
-            "setdir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Set).await,
-            "updatedir" => kv::dir(session, DirArgs { key, ttl }, DirRequest::Update).await,
+            "mkdir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Create).await,
+            "setdir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Set).await,
+            "updatedir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Update).await,
             "rmdir" => kv::rmdir(session, &key).await,
             _ => self.remove(session, key).await,
         }
@@ -289,8 +289,8 @@ impl Invocation {
             volumes: false,
             recursive: self.flags.is_set("recursive"),
             dir: self.flags.is_set("dir"),
-            with_value: self.flags.text("with-value"),
-            with_index: self.index("with-index"),
+            with_value: self.flags.string_value("with-value"),
+            with_index: self.prev_index_flag("with-index"),
         };
         kv::remove(session, args).await
     }
@@ -309,7 +309,7 @@ impl Invocation {
         }
         let mut positional = self.args.iter().filter(|arg| *arg != "--").cloned();
         let (Some(key), true) = (positional.next(), self.args.len() > 1) else {
-            return Err(session.usage("key and command to exec required"));
+            return Err(session.usage_error("key and command to exec required"));
         };
         let command: Vec<OsString> = positional.map(OsString::from).collect();
         let changes = kv::watch::ChangeStream::new(session, &key, recursive, after_index);

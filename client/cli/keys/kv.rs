@@ -66,9 +66,9 @@ fn read_value(session: &Session) -> Result<String, Failure> {
     let mut value = Vec::new();
     io::stdin().lock().read_to_end(&mut value)?;
     if value.is_empty() {
-        return Err(session.usage("value required"));
+        return Err(session.usage_error("value required"));
     }
-    String::from_utf8(value).map_err(|_| session.usage("the value is not UTF-8"))
+    String::from_utf8(value).map_err(|_| session.usage_error("the value is not UTF-8"))
 }
 
 pub(crate) async fn mk(session: &Session, args: MkArgs) -> Outcome {
@@ -94,7 +94,7 @@ pub(crate) async fn update(session: &Session, args: UpdateArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn dir(session: &Session, args: DirArgs, request: DirRequest) -> Outcome {
+pub(crate) async fn write_directory(session: &Session, args: DirArgs, request: DirRequest) -> Outcome {
     let call = KeysCall::put(&args.key).query("dir", true).form_if("ttl", args.ttl);
     let response = match request {
         DirRequest::Create => session.send_once(&call.query("prevExist", false)).await?,

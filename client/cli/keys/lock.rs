@@ -19,7 +19,7 @@ use crate::lease::{Lease, LeaseLoss, Renewal};
 use crate::terminal::{print_line, report};
 use berth_discovery::follow::StoreBackoff;
 use key_based::KeyQueue;
-use module_based::ModuleQueue;
+use module_based::LockApiQueue;
 
 /// Environment variable that gives the command its lock index (a fencing token). Later holders get larger values.
 const LOCK_INDEX_ENV: &str = "BERTH_LOCK_INDEX";
@@ -53,7 +53,7 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> Outcome {
     };
     if has_module {
         let ttl = args.ttl;
-        let queue = ModuleQueue {
+        let queue = LockApiQueue {
             client,
             path,
             name,
@@ -87,7 +87,7 @@ async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockA
         }
     };
     let last = Cell::new(lock.lease);
-    let held = hold(queue, client, args, &lock, &last, signals).await;
+    let held = hold_lock(queue, client, args, &lock, &last, signals).await;
     // Skip the release if the lease has run out: the store was unreachable, so trying could take long.
     let left = last.get().kill_deadline().remaining();
     if !left.is_zero() {
@@ -97,7 +97,7 @@ async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockA
 }
 
 /// Holds the lock while the command runs, or until a signal. Records each renewal in `last`.
-async fn hold(
+async fn hold_lock(
     queue: &impl LockQueue,
     client: &EtcdClient,
     args: &LockArgs,

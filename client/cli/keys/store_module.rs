@@ -27,7 +27,7 @@ pub(crate) const OUTAGE_STATUS: &str = "waiting";
 const ACQUIRE_TIMED_OUT_MESSAGE: &str = "the lock was not free in time";
 
 /// The result of a lock or leader module request.
-pub(crate) enum ModuleReply {
+pub(crate) enum LockApiReply {
     Done(String),
     /// The queue entry does not exist or has expired.
     Gone,
@@ -37,7 +37,7 @@ pub(crate) enum ModuleReply {
 }
 
 /// Sends a request to the lock or leader module.
-pub(crate) async fn call_module(client: &EtcdClient, method: Method, path: &str) -> ModuleReply {
+pub(crate) async fn call_module(client: &EtcdClient, method: Method, path: &str) -> LockApiReply {
     match client.request(method, path).await {
         Ok(response) => parse_reply(&response),
         Err(failures) => classify_failure(failures),
@@ -58,7 +58,7 @@ pub(crate) async fn acquire(
     loop {
         let sent = BootTime::now();
         match call_module(&long_poll_client, method.clone(), request).await {
-            ModuleReply::Done(index) => {
+            LockApiReply::Done(index) => {
                 retry.reset();
                 let lease = Lease::new(ttl, sent);
                 // The TTL started at an unknown time during the wait. After a long wait, repeat the request:
@@ -67,8 +67,8 @@ pub(crate) async fn acquire(
                     return Ok((index, lease));
                 }
             }
-            ModuleReply::Gone => {}
-            ModuleReply::Unavailable(reason) => {
+            LockApiReply::Gone => {}
+            LockApiReply::Unavailable(reason) => {
                 let now = BootTime::now();
                 let last = last_failure.replace(now);
                 if last.is_some_and(|last| now < last + BACKOFF_WINDOW) {
@@ -77,7 +77,7 @@ pub(crate) async fn acquire(
                     has_module(client, request, &mut retry).await;
                 }
             }
-            ModuleReply::Rejected(failure) => return Err(failure),
+            LockApiReply::Rejected(failure) => return Err(failure),
         }
     }
 }
@@ -94,9 +94,9 @@ pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut Stor
             Err(failures) => classify_failure(failures),
         };
         match reply {
-            ModuleReply::Unavailable(reason) => retry.wait_with_reason(OUTAGE_STATUS, &reason).await,
+            LockApiReply::Unavailable(reason) => retry.wait_with_reason(OUTAGE_STATUS, &reason).await,
             // A user without read permission may still be allowed to queue; if not, that request fails.
-            ModuleReply::Done(_) | ModuleReply::Gone | ModuleReply::Rejected(_) => {
+            LockApiReply::Done(_) | LockApiReply::Gone | LockApiReply::Rejected(_) => {
                 retry.reset();
                 return true;
             }
@@ -104,30 +104,30 @@ pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut Stor
     }
 }
 
-fn classify_failure(failures: Failures) -> ModuleReply {
+fn classify_failure(failures: Failures) -> LockApiReply {
     let is_transient = failures.may_pass();
     let error = failures.into_error();
     if is_transient {
-        ModuleReply::Unavailable(error.chain())
+        LockApiReply::Unavailable(error.chain())
     } else {
-        ModuleReply::Rejected(exit::store_failure(error))
+        LockApiReply::Rejected(exit::store_failure(error))
     }
 }
 
-fn parse_reply(response: &Answer) -> ModuleReply {
+fn parse_reply(response: &Answer) -> LockApiReply {
     let text = response.text().trim().to_owned();
     if response.status.is_success() {
-        return ModuleReply::Done(text);
+        return LockApiReply::Done(text);
     }
     // The store's error text starts with the error code.
     let number = text.split_once(':').and_then(|(number, _)| number.parse().ok());
     match number {
-        Some(KEY_NOT_FOUND) => ModuleReply::Gone,
-        None if text == ACQUIRE_TIMED_OUT_MESSAGE => ModuleReply::Gone,
+        Some(KEY_NOT_FOUND) => LockApiReply::Gone,
+        None if text == ACQUIRE_TIMED_OUT_MESSAGE => LockApiReply::Gone,
         _ if response.status.is_server_error() && number.is_none_or(|number| number >= FIRST_RAFT_ERROR) => {
-            ModuleReply::Unavailable(text)
+            LockApiReply::Unavailable(text)
         }
-        _ => ModuleReply::Rejected(Failure::new(STORE_ERROR, anyhow::Error::msg(format_error_body(text)))),
+        _ => LockApiReply::Rejected(Failure::new(STORE_ERROR, anyhow::Error::msg(format_error_body(text)))),
     }
 }
 
@@ -146,7 +146,7 @@ fn format_error_body(text: String) -> String {
     store_error.to_string()
 }
 
-impl ModuleReply {
+impl LockApiReply {
     /// Interprets the reply to a release request. An error means that the queue entry remains.
     pub(crate) fn into_release_result(self) -> Result<(), String> {
         match self {
@@ -157,13 +157,13 @@ impl ModuleReply {
     }
 }
 
-impl From<ModuleReply> for Renewal {
-    fn from(reply: ModuleReply) -> Self {
+impl From<LockApiReply> for Renewal {
+    fn from(reply: LockApiReply) -> Self {
         match reply {
-            ModuleReply::Done(_) => Self::Done,
-            ModuleReply::Gone => Self::Gone,
-            ModuleReply::Unavailable(reason) => Self::Failed(reason),
-            ModuleReply::Rejected(failure) => Self::Failed(failure_message(failure)),
+            LockApiReply::Done(_) => Self::Done,
+            LockApiReply::Gone => Self::Gone,
+            LockApiReply::Unavailable(reason) => Self::Failed(reason),
+            LockApiReply::Rejected(failure) => Self::Failed(failure_message(failure)),
         }
     }
 }

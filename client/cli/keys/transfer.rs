@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::args::{ExportArgs, ImportCommandArgs};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
-use crate::terminal::note;
+use crate::terminal::eprint_line;
 use batch::Batch;
 use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 
@@ -32,7 +32,7 @@ const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// Number of keys written individually, as they are read, before an import switches to batches.
-const UNBATCHED_KEYS: usize = 1000;
+const KEYS_BEFORE_BATCHING: usize = 1000;
 
 /// Maximum number of failed lines reported individually. The summary counts all of them.
 const MAX_REPORTED_ERRORS: usize = 1000;
@@ -118,7 +118,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     }
 }
 
-fn bar(unit: &str) -> ProgressBar {
+fn progress_spinner(unit: &str) -> ProgressBar {
     // indicatif draws on standard error, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {unit} {{elapsed}} {{msg}}")) {
@@ -140,7 +140,7 @@ pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
     let mut export = Export {
         session: &session,
         out: BufWriter::new(out),
-        bar: bar("lines"),
+        bar: progress_spinner("lines"),
         count: 0,
         removed_directories: 0,
     };
@@ -150,7 +150,7 @@ pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
     export.out.flush()?;
     export.bar.finish_and_clear();
     if export.removed_directories > 0 {
-        note(&format!(
+        eprint_line(&format!(
             "berth: {} directories were removed while they were exported",
             export.removed_directories
         ));
@@ -176,7 +176,7 @@ impl Export<'_> {
         let root = self
             .list(key)
             .await
-            .map_err(|failures| self.session.failed(failures, false))?;
+            .map_err(|failures| self.session.request_failure(failures, false))?;
         if !root.key.trim_matches('/').is_empty() {
             self.write(&root)?;
         }
@@ -189,7 +189,7 @@ impl Export<'_> {
                     waiting.append(&mut inner);
                 }
                 Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => self.removed_directories += 1,
-                Err(failures) => return Err(self.session.failed(failures, false)),
+                Err(failures) => return Err(self.session.request_failure(failures, false)),
             }
         }
         Ok(())
@@ -247,18 +247,18 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
     let mut import = Import {
         session: &session,
         skip_existing: args.skip_existing,
-        bar: bar("lines"),
+        bar: progress_spinner("lines"),
         writes: JoinSet::new(),
         batch: Batch::default(),
-        singles_left: UNBATCHED_KEYS,
+        singles_left: KEYS_BEFORE_BATCHING,
         pending_keys: HashSet::new(),
         summary: ImportSummary::default(),
     };
     let ended = import.import_all(input, args.prefix.as_deref().unwrap_or("")).await;
     import.bar.finish_and_clear();
-    note(&import.summary.text());
+    eprint_line(&import.summary.summary_line());
     if import.summary.all_failed() {
-        note(&format!("berth: {INPUT_FORMAT_HINT}"));
+        eprint_line(&format!("berth: {INPUT_FORMAT_HINT}"));
     }
     ended?;
     Ok(if import.summary.failed > 0 { FAILED } else { 0 })
@@ -279,7 +279,7 @@ impl ImportSummary {
         self.failed > 0 && self.keys + self.directories + self.skipped == 0
     }
 
-    fn text(&self) -> String {
+    fn summary_line(&self) -> String {
         format!(
             "berth: {} keys and {} directories written, {} left alone, {} lines failed",
             self.keys, self.directories, self.skipped, self.failed
@@ -342,7 +342,7 @@ impl Import<'_> {
                 documents::MAX_DOCUMENT_BYTES >> 20
             )));
         }
-        let nodes = documents::nodes(&unmarked(text)).map_err(Failure::usage)?;
+        let nodes = documents::parse_nodes(&unmarked(text)).map_err(Failure::usage)?;
         for node in nodes {
             self.bar.inc(1);
             match ExportLine::from_node(&node).validate_with_prefix(prefix) {
@@ -361,7 +361,7 @@ impl Import<'_> {
             } else {
                 format!("line {number}: ")
             };
-            self.bar.suspend(|| note(&format!("berth: {location}{reason}")));
+            self.bar.suspend(|| eprint_line(&format!("berth: {location}{reason}")));
         }
     }
 
@@ -390,7 +390,7 @@ impl Import<'_> {
     /// Starts writing the current batch.
     async fn send(&mut self) -> Result<(), Failure> {
         if !self.batch.is_empty() {
-            self.drain(MAX_CONCURRENT_WRITES - 1).await?;
+            self.wait_for_writes(MAX_CONCURRENT_WRITES - 1).await?;
             let batch = std::mem::take(&mut self.batch);
             self.writes.spawn(batch.write(self.session.clone(), self.skip_existing));
         }
@@ -400,11 +400,11 @@ impl Import<'_> {
     /// Waits until all lines so far are written.
     async fn finish(&mut self) -> Result<(), Failure> {
         self.send().await?;
-        self.drain(0).await
+        self.wait_for_writes(0).await
     }
 
     /// Waits until at most `left` writes are in flight.
-    async fn drain(&mut self, left: usize) -> Result<(), Failure> {
+    async fn wait_for_writes(&mut self, left: usize) -> Result<(), Failure> {
         while self.writes.len() > left {
             let Some(ended) = self.writes.join_next().await else {
                 break;
@@ -427,7 +427,7 @@ impl Import<'_> {
             LineResult::Rejected(reason) => self.record_failure(number, &format!("key {key:?}: {reason}")),
             LineResult::Indeterminate(failures) => {
                 self.record_failure(number, &format!("key {key:?} may or may not be written"));
-                return Err(self.session.failed(failures, false));
+                return Err(self.session.request_failure(failures, false));
             }
         }
         Ok(())

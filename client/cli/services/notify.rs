@@ -20,7 +20,7 @@ use berth_discovery::announce::{CHANGES, services_directory};
 use berth_discovery::endpoints::INSTANCES_DIR;
 use berth_discovery::follow::{Debounce, Follower};
 use berth_discovery::services::check_quorum;
-use departures::{Departure, DepartureTracker};
+use departures::{LostInstance, LostInstanceTracker};
 
 /// Debounce, so that related changes, such as the loss of a host's instances, form one notification.
 const DEBOUNCE: Debounce = Debounce {
@@ -57,7 +57,7 @@ struct Notice<'a> {
 #[derive(Debug, Serialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
 enum NoticeEvent {
-    Instance(Departure),
+    Instance(LostInstance),
     Store { reason: String },
 }
 
@@ -92,24 +92,24 @@ pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
     let below = |name: &str| format!("{directory}/{name}");
     let directories = vec![directory.clone(), below(INSTANCES_DIR), below(CHANGES)];
     let mut follower = Follower::new(session.client(), directories, DEBOUNCE).with_logger(report);
-    let mut tracker = DepartureTracker::new(&directory, args.service.clone());
+    let mut tracker = LostInstanceTracker::new(&directory, args.service.clone());
     let (sender, waiting) = mpsc::channel(MAX_QUEUED_BATCHES);
     let mut receiver = tokio::spawn(receiver::deliver(args, waiting));
     let mut quorum = QuorumMonitor::new(session.client(), below("_majority"));
     let first = tokio::select! {
-        change = follower.next() => change.map_err(|failures| session.failed(failures, false))?,
+        change = follower.next() => change.map_err(|failures| session.request_failure(failures, false))?,
         _ = stop_signals.next() => return Ok(0),
     };
     tracker.update(first);
-    report(&format!("{} services are followed", tracker.count()));
+    report(&format!("{} services are followed", tracker.service_count()));
     let mut batch = NoticeBatch::default();
     loop {
         tokio::select! {
             change = follower.next() => {
-                let change = change.map_err(|failures| session.failed(failures, false))?;
+                let change = change.map_err(|failures| session.request_failure(failures, false))?;
                 tracker.update(change).into_iter().for_each(|gone| batch.add(NoticeEvent::Instance(gone)));
             }
-            reason = quorum.lost() => batch.add(NoticeEvent::Store { reason }),
+            reason = quorum.wait_for_quorum_loss() => batch.add(NoticeEvent::Store { reason }),
             Ok(permit) = sender.reserve(), if !batch.events.is_empty() => permit.send(std::mem::take(&mut batch)),
             _ = stop_signals.next() => break,
         }
@@ -147,11 +147,11 @@ impl NoticeBatch {
     }
 
     /// Builds the JSON payload. `lost` is the number of earlier notices that this receiver missed.
-    fn document(&self, lost: usize) -> String {
+    fn to_json_payload(&self, lost: usize) -> String {
         let now = OffsetDateTime::now_utc();
         let now = now.replace_nanosecond(0).unwrap_or(now);
         let time = now.format(&Rfc3339).unwrap_or_default();
-        let mut lines: Vec<String> = self.events.iter().map(NoticeEvent::text).collect();
+        let mut lines: Vec<String> = self.events.iter().map(NoticeEvent::summary_text).collect();
         if self.more > 0 {
             lines.push(format!("and {} more", self.more));
         }
@@ -174,7 +174,7 @@ impl NoticeBatch {
 }
 
 impl NoticeEvent {
-    fn text(&self) -> String {
+    fn summary_text(&self) -> String {
         match self {
             Self::Store { reason } => format!("the store has no majority: {reason}"),
             Self::Instance(gone) => {
@@ -214,7 +214,7 @@ impl QuorumMonitor {
     }
 
     /// Waits until quorum is lost and returns the error. Fires once per outage.
-    async fn lost(&mut self) -> String {
+    async fn wait_for_quorum_loss(&mut self) -> String {
         loop {
             match check_quorum(&self.store, &self.key).await {
                 Ok(()) => (self.last_success, self.is_reported) = (Instant::now(), false),
@@ -236,18 +236,18 @@ mod tests {
     #[test]
     fn batches_notices_into_one_payload() {
         let gone = |at: usize| {
-            NoticeEvent::Instance(Departure {
+            NoticeEvent::Instance(LostInstance {
                 services: [("web".to_owned(), 1)].into(),
                 addresses: [format!("10.0.0.2:{at}")].into(),
                 reason: "unhealthy".to_owned(),
-                ..Departure::default()
+                ..LostInstance::default()
             })
         };
         let payload = |count: usize, lost: usize| {
             let mut batch = NoticeBatch::default();
             (0..count).for_each(|at| batch.add(gone(80 + at)));
             assert_eq!(batch.count(), count);
-            serde_json::from_str::<serde_json::Value>(&batch.document(lost)).expect("a document")
+            serde_json::from_str::<serde_json::Value>(&batch.to_json_payload(lost)).expect("a document")
         };
         let one = payload(1, 0);
         assert_eq!(one["text"], "web (1 left): 10.0.0.2:80 is gone: unhealthy");

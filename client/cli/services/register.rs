@@ -33,9 +33,9 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
-    let services = services(&args).map_err(Failure::usage)?;
+    let services = load_services(&args).map_err(Failure::usage)?;
     // When wrapping a command, log only warnings and errors alongside its output.
-    log::to_stderr_at(if args.command.is_empty() {
+    log::init_stderr_with_level(if args.command.is_empty() {
         log::Level::Info
     } else {
         log::Level::Warn
@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
         registry.replace(services);
         let keys = AnnouncerHandle::spawn(session, &args, registrations);
         tokio::select! {
-            failure = follow(&mut registry, args.file.as_deref()) => return failure,
+            failure = watch_health_and_file(&mut registry, args.file.as_deref()) => return failure,
             _ = stop_signals.next() => {}
         }
         keys.deregister().await;
@@ -77,7 +77,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
                 }
                 child.forward_signal(received);
             }
-            failure = follow(&mut registry, args.file.as_deref()), if keys.is_some() => {
+            failure = watch_health_and_file(&mut registry, args.file.as_deref()), if keys.is_some() => {
                 // The command keeps running with its current registration.
                 if let Err(Failure { error: Some(error), .. }) = failure {
                     report(&format!("{error:#}"));
@@ -87,7 +87,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
     }
 }
 
-fn services(args: &RegisterArgs) -> Result<Vec<ServiceFlags>, String> {
+fn load_services(args: &RegisterArgs) -> Result<Vec<ServiceFlags>, String> {
     match &args.file {
         Some(file) => file::load(file),
         None => Ok(vec![args.service.clone()]),
@@ -96,9 +96,9 @@ fn services(args: &RegisterArgs) -> Result<Vec<ServiceFlags>, String> {
 
 /// Keeps service health up to date and reloads the services file on change. Returns only if the signal
 /// handler cannot be installed.
-async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
+async fn watch_health_and_file(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
     let Some(file) = file else {
-        registry.follow().await;
+        registry.publish_health_changes().await;
         return Ok(0);
     };
     let mut sighup = signal(SignalKind::hangup())?;
@@ -106,11 +106,11 @@ async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
     let mut last_stamp = None;
     loop {
         tokio::select! {
-            () = registry.follow() => {}
+            () = registry.publish_health_changes() => {}
             _ = sighup.recv() => {}
-            () = changed(file, last_stamp) => {}
+            () = wait_for_file_change(file, last_stamp) => {}
         }
-        last_stamp = stamp(file);
+        last_stamp = read_file_stamp(file);
         match file::load(file) {
             Ok(services) => registry.replace(services),
             Err(why) => report(&format!("keeping the current services: {why}")),
@@ -121,13 +121,13 @@ async fn follow(registry: &mut LocalRegistry, file: Option<&Path>) -> Outcome {
 /// Inode, size and mtime of a file, for change detection.
 type FileStamp = Option<(u64, u64, i64, i64)>;
 
-fn stamp(file: &Path) -> FileStamp {
+fn read_file_stamp(file: &Path) -> FileStamp {
     let stamp = |data: Metadata| (data.ino(), data.len(), data.mtime(), data.mtime_nsec());
     std::fs::metadata(file).ok().map(stamp)
 }
 
-async fn changed(file: &Path, last_stamp: FileStamp) {
-    while stamp(file) == last_stamp {
+async fn wait_for_file_change(file: &Path, last_stamp: FileStamp) {
+    while read_file_stamp(file) == last_stamp {
         sleep(FILE_POLL_INTERVAL).await;
     }
 }

@@ -90,7 +90,7 @@ pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
     };
     let mut stop_signals = StopSignals::new()?;
     tokio::select! {
-        outcome = async { if once { templates.run_once().await } else { templates.follow().await } } => outcome,
+        outcome = async { if once { templates.run_once().await } else { templates.watch_and_render().await } } => outcome,
         _ = stop_signals.next() => Ok(if once { exit::INTERRUPTED } else { 0 }),
     }
 }
@@ -116,7 +116,7 @@ impl TemplateRunner {
     }
 
     /// Keeps the files in sync with the store until a signal arrives.
-    async fn follow(&mut self) -> Outcome {
+    async fn watch_and_render(&mut self) -> Outcome {
         self.read_templates()?;
         let mut sighup = signal(SignalKind::hangup())?;
         let mut by_change = true;
@@ -209,7 +209,7 @@ impl TemplateRunner {
         let path = target.display();
         let staged = StagedFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
         if let Some(check) = check {
-            let line = commands::line(&check, staged.path(), target)?;
+            let line = commands::expand_placeholders(&check, staged.path(), target)?;
             if let Err(why) = shell::run_captured(&line, Vec::new(), COMMAND_TIMEOUT).await {
                 self.job_states[at].rejected_output = Some(text.to_owned());
                 return Err(format!("{path} is left unchanged: {why}"));
@@ -218,7 +218,7 @@ impl TemplateRunner {
         staged.commit().map_err(|error| format!("{path}: {error}"))?;
         report(&format!("{path} is written"));
         if let Some(reload) = reload {
-            let line = commands::line(&reload, target, target)?;
+            let line = commands::expand_placeholders(&reload, target, target)?;
             // Run an identical reload command only once for all files.
             if !self.reloads.contains(&line) {
                 self.reloads.push(line);
@@ -262,9 +262,9 @@ fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedT
     // Many Unix programs reject config files with CRLF line endings.
     let text = text.replace("\r\n", "\n");
     let mut functions = FuncMap::new();
-    values::add(&mut functions);
-    keys::add(&mut functions, reader, scope);
-    services::add(&mut functions, reader, directory);
+    values::register_functions(&mut functions);
+    keys::register_functions(&mut functions, reader, scope);
+    services::register_functions(&mut functions, reader, directory);
     ParsedTemplate::parse(file, &text, functions)
 }
 

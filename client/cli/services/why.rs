@@ -16,10 +16,10 @@ use berth_wire::etcd::Node;
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
-use crate::terminal::{note, print, print_line};
+use crate::terminal::{eprint_line, print, print_line};
 use berth_discovery::announce::{CHANGES, Change, INSTANCES, InstanceDocument, key_segment_error, services_directory};
 use berth_discovery::reachability::{Reachability, bridge_reachability};
-use explain::{Evidence, explain};
+use explain::{DiscoveryEvidence, explain};
 
 /// Timeout of the quorum read.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,12 +28,12 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) async fn why(global: &GlobalFlags, session: &Session, args: WhyArgs) -> Outcome {
     let placed = placement::fetch(global, &args.service).await;
     if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
-        print(&placement::text(placed))?;
+        print(&placement::format_placement(placed))?;
     }
-    let evidence = gather(global, session.client(), &args, placed.as_ref()).await?;
+    let evidence = collect_evidence(global, session.client(), &args, placed.as_ref()).await?;
     let explanation = explain(&evidence);
     if !has_quorum(session.client(), &evidence.prefix).await {
-        note("the member that was asked reaches no majority of the store, so this may be out of date");
+        eprint_line("the member that was asked reaches no majority of the store, so this may be out of date");
     }
     if session.is_json() {
         let mut document = serde_json::to_value(&explanation)?;
@@ -42,7 +42,7 @@ pub(crate) async fn why(global: &GlobalFlags, session: &Session, args: WhyArgs) 
         }
         print_line(&document.to_string())?;
     } else {
-        print(&explanation.text(&evidence.now))?;
+        print(&explanation.render_text(&evidence.now))?;
     }
     Ok(if explanation.found { 0 } else { FAILED })
 }
@@ -59,12 +59,12 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
 }
 
 /// Collects evidence from the store, and from the engine if one is reachable.
-async fn gather(
+async fn collect_evidence(
     global: &GlobalFlags,
     store: &EtcdClient,
     args: &WhyArgs,
     placed: Option<&PlacementRow>,
-) -> Result<Evidence, Failure> {
+) -> Result<DiscoveryEvidence, Failure> {
     let (container, silent_hosts) = tokio::join!(
         engine::find_container(global, &args.service, placed.is_some()),
         engine::unresponsive_hosts(global)
@@ -73,7 +73,7 @@ async fn gather(
     let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
     let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
-    let documents: Vec<InstanceDocument> = all.iter().filter_map(document).collect();
+    let documents: Vec<InstanceDocument> = all.iter().filter_map(parse_json_value).collect();
     let instances: Vec<InstanceDocument> = documents
         .into_iter()
         .filter(|instance| explain::matches_name(instance, &args.service) || is_found(instance))
@@ -86,11 +86,11 @@ async fn gather(
     for service in services {
         keys.extend(list(store, &format!("{prefix}/{service}")).await?);
         let lists = list(store, &format!("{prefix}/{CHANGES}/{service}")).await?;
-        let lists = lists.iter().filter_map(document::<Vec<Change>>);
+        let lists = lists.iter().filter_map(parse_json_value::<Vec<Change>>);
         changes.extend(lists.flatten());
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
-    Ok(Evidence {
+    Ok(DiscoveryEvidence {
         container,
         silent_hosts,
         now: berth_engine::clock::render(berth_engine::clock::now()),
@@ -127,7 +127,7 @@ fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Re
 }
 
 /// Parses a node's value as JSON; `None` if it is invalid.
-fn document<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
+fn parse_json_value<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
     serde_json::from_str(node.value.as_deref()?).ok()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::definitions::{Content, Network, Volume};
+use crate::definitions::{ConfigOrSecretSource, Network, Volume};
 use crate::interpolate::Warnings;
 use crate::load::{FileVariables, LoadEnvironment};
 
@@ -19,6 +19,6 @@ pub(crate) struct Context<'a> {
     pub(crate) services: &'a BTreeSet<String>,
     pub(crate) networks: &'a BTreeMap<String, Network>,
     pub(crate) volumes: &'a BTreeMap<String, Volume>,
-    pub(crate) configs: &'a BTreeMap<String, Content>,
-    pub(crate) secrets: &'a BTreeMap<String, Content>,
+    pub(crate) configs: &'a BTreeMap<String, ConfigOrSecretSource>,
+    pub(crate) secrets: &'a BTreeMap<String, ConfigOrSecretSource>,
 }

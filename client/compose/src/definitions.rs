@@ -3,7 +3,7 @@
 use berth_wire::docker::{NetworkCreate, VolumeCreate};
 
 /// The network for services that specify none.
-pub(crate) const DEFAULT: &str = "default";
+pub(crate) const DEFAULT_NETWORK: &str = "default";
 
 /// A network of a project.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,7 +25,7 @@ pub struct Volume {
 
 /// The source of a config or secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum ConfigOrSecretSource {
     File(String),
     Text(String),
     /// The content is unavailable, for the given reason.

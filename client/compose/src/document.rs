@@ -13,7 +13,7 @@ impl Project {
     /// The merged Compose files as one JSON document.
     #[must_use]
     pub fn document(&self) -> Json {
-        let mut top = object(&self.top);
+        let mut top = map_to_json(&self.top);
         top.insert("name".to_owned(), Json::String(self.name.clone()));
         top.remove("version");
         if let Some(Json::Object(services)) = top.get_mut("services") {
@@ -31,15 +31,17 @@ impl Project {
     }
 }
 
-fn object(map: &Map) -> Object<String, Json> {
-    map.iter().map(|(name, node)| (name.clone(), json(node))).collect()
+fn map_to_json(map: &Map) -> Object<String, Json> {
+    map.iter()
+        .map(|(name, node)| (name.clone(), node_to_json(node)))
+        .collect()
 }
 
-fn json(node: &Node) -> Json {
+fn node_to_json(node: &Node) -> Json {
     match &node.value {
         Value::Null => Json::Null,
-        Value::List(list) => Json::Array(list.iter().map(json).collect()),
-        Value::Map(map) => Json::Object(object(map)),
+        Value::List(list) => Json::Array(list.iter().map(node_to_json).collect()),
+        Value::Map(map) => Json::Object(map_to_json(map)),
         Value::Text { text, plain } => {
             let number = text.parse::<i64>().ok().filter(|number| number.to_string() == *text);
             match (plain, text.as_str(), number) {
@@ -54,7 +56,7 @@ fn json(node: &Node) -> Json {
 }
 
 /// Whether a string can be left unquoted for any YAML parser.
-fn is_plain(text: &str) -> bool {
+fn is_safe_unquoted(text: &str) -> bool {
     let is_safe = |letter: char| letter.is_alphanumeric() || "/._-+@=$%^*()[]{}, ".contains(letter);
     let begins = text.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '/');
     let is_null = ["null", "~"].contains(&text.to_ascii_lowercase().as_str());
@@ -62,7 +64,7 @@ fn is_plain(text: &str) -> bool {
 }
 
 fn quoted(text: &str) -> String {
-    if is_plain(text) {
+    if is_safe_unquoted(text) {
         text.to_owned()
     } else {
         // A JSON string is also a valid YAML string.

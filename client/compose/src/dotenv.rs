@@ -102,15 +102,15 @@ impl DotenvParser<'_> {
         self.skip(line.len() - text.len() + end + 1);
         self.skip(self.rest.len() - self.rest.trim_start_matches([' ', '\t', '\r']).len());
         let value = match self.rest.chars().next() {
-            Some(quote @ ('\'' | '"')) => self.quoted(&name, quote)?,
-            Some(_) | None => self.bare(&name)?,
+            Some(quote @ ('\'' | '"')) => self.parse_quoted_value(&name, quote)?,
+            Some(_) | None => self.parse_unquoted_value(&name)?,
         };
         self.parsed.insert(name, value);
         Ok(true)
     }
 
     /// Parses an unquoted value, up to the end of the line or a ` #` comment.
-    fn bare(&mut self, name: &str) -> Result<String> {
+    fn parse_unquoted_value(&mut self, name: &str) -> Result<String> {
         let line = self.rest.lines().next().unwrap_or_default();
         let value = line.split(" #").next().unwrap_or_default().trim_end();
         let value = self.interpolate(name, value)?;
@@ -119,7 +119,7 @@ impl DotenvParser<'_> {
     }
 
     /// Parses a quoted, possibly multi-line value. In single quotes the only escape is `\'`.
-    fn quoted(&mut self, name: &str, quote: char) -> Result<String> {
+    fn parse_quoted_value(&mut self, name: &str, quote: char) -> Result<String> {
         let inner = &self.rest[1..];
         let (mut text, mut escaped, mut end) = (String::new(), false, None);
         for (at, letter) in inner.char_indices() {

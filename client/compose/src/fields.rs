@@ -47,7 +47,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The full dotted path of a key.
-    fn key(&self, key: &str) -> String {
+    fn key_path(&self, key: &str) -> String {
         match self.path.as_str() {
             "" => key.to_owned(),
             path => format!("{path}.{key}"),
@@ -55,7 +55,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn error(&self, node: &Node, key: &str, message: &str) -> ComposeError {
-        node.error(format!("{}: {message}", self.key(key)))
+        node.error(format!("{}: {message}", self.key_path(key)))
     }
 
     /// Removes and returns a raw value; `None` if missing or null.
@@ -64,11 +64,11 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes the nested mapping under a key.
-    pub(crate) fn mapping(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
+    pub(crate) fn take_mapping(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
         };
-        let path = self.key(key);
+        let path = self.key_path(key);
         Fields::new(node, path, self.warnings).map(Some)
     }
 
@@ -90,8 +90,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a mapping of names to mappings. A name without a value gets an empty mapping.
-    pub(crate) fn named_mappings(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
-        let Some(fields) = self.mapping(key)? else {
+    pub(crate) fn take_named_mappings(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
+        let Some(fields) = self.take_mapping(key)? else {
             return Ok(Vec::new());
         };
         let (path, warnings) = (fields.path, fields.warnings);
@@ -103,7 +103,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a string. An empty one, for example from an unset variable, gives `None`.
-    pub(crate) fn text(&mut self, key: &str) -> Result<Option<String>> {
+    pub(crate) fn take_string(&mut self, key: &str) -> Result<Option<String>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
         };
@@ -114,7 +114,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a string and parses it, reporting a parse error with its location.
-    pub(crate) fn parsed<T>(
+    pub(crate) fn take_parsed<T>(
         &mut self,
         key: &str,
         parse: impl Fn(&str) -> std::result::Result<T, &'static str>,
@@ -129,23 +129,23 @@ impl<'a> Fields<'a> {
         Ok(Some(value))
     }
 
-    pub(crate) fn boolean(&mut self, key: &str) -> Result<Option<bool>> {
-        self.parsed(key, |text| parse_bool(text).ok_or("it must be true or false"))
+    pub(crate) fn take_bool(&mut self, key: &str) -> Result<Option<bool>> {
+        self.take_parsed(key, |text| parse_bool(text).ok_or("it must be true or false"))
     }
 
-    pub(crate) fn flag(&mut self, key: &str) -> Result<bool> {
-        self.boolean(key).map(Option::unwrap_or_default)
+    pub(crate) fn take_bool_or_false(&mut self, key: &str) -> Result<bool> {
+        self.take_bool(key).map(Option::unwrap_or_default)
     }
 
-    pub(crate) fn number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>> {
-        self.parsed(key, |text| text.trim().parse().map_err(|_| "expected an integer"))
+    pub(crate) fn take_number<T: FromStr>(&mut self, key: &str) -> Result<Option<T>> {
+        self.take_parsed(key, |text| text.trim().parse().map_err(|_| "expected an integer"))
     }
 
     /// Takes a file mode: octal if quoted or with a leading zero (`0440`), otherwise decimal.
-    pub(crate) fn bits(&mut self, key: &str) -> Result<Option<u32>> {
+    pub(crate) fn take_file_mode(&mut self, key: &str) -> Result<Option<u32>> {
         let is_plain = |node: &Node| matches!(node.value, Value::Text { plain: true, .. });
         let plain = self.map.get(key).is_some_and(is_plain);
-        self.parsed(key, |text| {
+        self.take_parsed(key, |text| {
             let base = if plain && !text.starts_with('0') { 10 } else { 8 };
             let digits = text.strip_prefix("0o").unwrap_or(text);
             let bits = u32::from_str_radix(digits, base).ok();
@@ -155,14 +155,14 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a size in bytes, or -1 for unlimited.
-    pub(crate) fn bytes(&mut self, key: &str) -> Result<Option<i64>> {
+    pub(crate) fn take_byte_size(&mut self, key: &str) -> Result<Option<i64>> {
         let parse = |text: &str| if text == "-1" { Ok(-1) } else { size::bytes(text) };
-        self.parsed(key, parse)
+        self.take_parsed(key, parse)
     }
 
     /// Takes a duration, in nanoseconds. A bare number means seconds.
-    pub(crate) fn time(&mut self, key: &str) -> Result<Option<i64>> {
-        self.parsed(key, |text| {
+    pub(crate) fn take_duration_nanos(&mut self, key: &str) -> Result<Option<i64>> {
+        self.take_parsed(key, |text| {
             let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
             let seconds = seconds.and_then(|seconds| seconds.checked_mul(1_000_000_000));
             let time = seconds.or_else(|| duration::nanoseconds(text));
@@ -171,8 +171,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a duration in microseconds, the kernel scheduler's unit. A bare number means microseconds.
-    pub(crate) fn microseconds(&mut self, key: &str) -> Result<Option<i64>> {
-        self.parsed(key, |text| {
+    pub(crate) fn take_duration_micros(&mut self, key: &str) -> Result<Option<i64>> {
+        self.take_parsed(key, |text| {
             let time = text
                 .parse()
                 .ok()
@@ -182,12 +182,15 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a list of strings. A single string counts as a one-item list.
-    pub(crate) fn strings(&mut self, key: &str) -> Result<Vec<String>> {
-        self.items(key)?.into_iter().map(|(text, _)| Ok(text)).collect()
+    pub(crate) fn take_strings(&mut self, key: &str) -> Result<Vec<String>> {
+        self.take_located_strings(key)?
+            .into_iter()
+            .map(|(text, _)| Ok(text))
+            .collect()
     }
 
     /// Takes a list of strings with their source locations.
-    pub(crate) fn items(&mut self, key: &str) -> Result<Vec<(String, SourceLocation)>> {
+    pub(crate) fn take_located_strings(&mut self, key: &str) -> Result<Vec<(String, SourceLocation)>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
         };
@@ -207,7 +210,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a list of arbitrary nodes.
-    pub(crate) fn list(&mut self, key: &str) -> Result<Vec<Node>> {
+    pub(crate) fn take_list(&mut self, key: &str) -> Result<Vec<Node>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
         };
@@ -218,8 +221,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a string map, with `None` for missing values.
-    pub(crate) fn pairs(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>> {
-        let Some(fields) = self.mapping(key)? else {
+    pub(crate) fn take_nullable_string_map(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>> {
+        let Some(fields) = self.take_mapping(key)? else {
             return Ok(BTreeMap::new());
         };
         let pair = |(name, node): (String, Node)| match node.value {
@@ -233,8 +236,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a string map, with empty strings for missing values.
-    pub(crate) fn string_map(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
-        let pairs = self.pairs(key)?;
+    pub(crate) fn take_string_map(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
+        let pairs = self.take_nullable_string_map(key)?;
         Ok(pairs
             .into_iter()
             .map(|(name, text)| (name, text.unwrap_or_default()))
@@ -255,7 +258,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn warn_no_effect(&mut self, keys: &[&str]) {
         for key in keys {
             if let Some(node) = self.take(key) {
-                let message = format!("{}: it has no effect on a single host", self.key(key));
+                let message = format!("{}: it has no effect on a single host", self.key_path(key));
                 self.warnings.add(&node.location, &message);
             }
         }
@@ -265,7 +268,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn finish(self) {
         for (key, node) in &self.map {
             if !key.starts_with("x-") {
-                let message = format!("{}: unknown key, ignored", self.key(key));
+                let message = format!("{}: unknown key, ignored", self.key_path(key));
                 self.warnings.add(&node.location, &message);
             }
         }

@@ -49,7 +49,12 @@ impl fmt::Display for InterpolationError {
 pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Interpolates all strings in a YAML tree. `path` is the node's dotted path, for error messages.
-pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnings: &Warnings) -> Result<()> {
+pub(crate) fn interpolate_tree(
+    node: &mut Node,
+    path: &str,
+    variables: Variables<'_>,
+    warnings: &Warnings,
+) -> Result<()> {
     let location = &node.location;
     let child_path = |name: &str| {
         if path.is_empty() {
@@ -74,10 +79,10 @@ pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, warnin
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| tree(node, path, variables, warnings)),
+            .try_for_each(|node| interpolate_tree(node, path, variables, warnings)),
         Value::Map(map) => {
             let mut entries = map.iter_mut();
-            entries.try_for_each(|(name, node)| tree(node, &child_path(name), variables, warnings))
+            entries.try_for_each(|(name, node)| interpolate_tree(node, &child_path(name), variables, warnings))
         }
     }
 }
@@ -88,7 +93,7 @@ pub(crate) fn substitute(
     variables: Variables<'_>,
     missing: &dyn Fn(&str),
 ) -> std::result::Result<String, InterpolationError> {
-    Interpolator { variables, missing }.text(text, 0)
+    Interpolator { variables, missing }.expand_text(text, 0)
 }
 
 struct Interpolator<'a> {
@@ -125,7 +130,7 @@ fn find_closing_brace(text: &str) -> Option<usize> {
 }
 
 impl Interpolator<'_> {
-    fn text(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
+    fn expand_text(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         if depth > MAX_NESTING_DEPTH {
             return Err(InterpolationError::Syntax(format!(
                 "more than {MAX_NESTING_DEPTH} variables are nested"
@@ -142,7 +147,7 @@ impl Interpolator<'_> {
             } else if let Some(after) = rest.strip_prefix('{') {
                 let unclosed = || InterpolationError::Syntax("missing closing brace after $".to_owned());
                 let end = find_closing_brace(after).ok_or_else(unclosed)?;
-                out.push_str(&self.braced(&after[..end], depth)?);
+                out.push_str(&self.expand_braced(&after[..end], depth)?);
                 rest = &after[end + 1..];
             } else {
                 let length = name_length(rest);
@@ -167,7 +172,7 @@ impl Interpolator<'_> {
     }
 
     /// Evaluates the expression inside `${…}`.
-    fn braced(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
+    fn expand_braced(&self, text: &str, depth: usize) -> std::result::Result<String, InterpolationError> {
         let (name, rest) = text.split_at(name_length(text));
         if name.is_empty() {
             let message = format!("${{{text}}}: expected a variable name");
@@ -186,10 +191,10 @@ impl Interpolator<'_> {
         let operand = letters.as_str();
         match (operator, value) {
             (Some('-' | '?'), Some(value)) => Ok(value),
-            (Some('-'), None) | (Some('+'), Some(_)) => self.text(operand, depth + 1),
+            (Some('-'), None) | (Some('+'), Some(_)) => self.expand_text(operand, depth + 1),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
-                let operand = self.text(operand, depth + 1)?;
+                let operand = self.expand_text(operand, depth + 1)?;
                 Err(InterpolationError::Required(match operand.as_str() {
                     "" => format!("the variable {name} is required"),
                     operand => format!("the variable {name} is required: {operand}"),

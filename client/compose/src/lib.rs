@@ -32,8 +32,8 @@ pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
 pub use mounts::Upload;
 pub use plan::{
-    Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOff, Plan, Recreate, Step, UpOptions,
-    is_unknown, number_of, service_of,
+    Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOffOptions, Plan, Recreate, Step,
+    UpOptions, has_unknown_state, replica_number, service_name_of,
 };
 pub use project::Project;
 pub use service::{

@@ -68,7 +68,7 @@ const DEFAULT_FILE_NAMES: [&str; 6] = [
 ];
 
 /// Default override file names, independent of the main file's name. The first that exists is used.
-const OVERRIDES: [&str; 4] = [
+const OVERRIDE_FILE_NAMES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
     "docker-compose.override.yml",
@@ -136,7 +136,7 @@ impl<'a> Loader<'a> {
         let files = match given {
             given if given.is_empty() => {
                 let start = options.directory.as_ref().map_or(&options.current_dir, |_| &dir);
-                self.find(&options.current_dir, start, &file_vars)?
+                self.find_compose_files(&options.current_dir, start, &file_vars)?
             }
             given => given,
         };
@@ -155,7 +155,7 @@ impl<'a> Loader<'a> {
         for file in &files {
             trees.extend(self.parse(file)?);
         }
-        let name = self.name(options, &trees, &directory, &file_vars)?;
+        let name = self.resolve_project_name(options, &trees, &directory, &file_vars)?;
         file_vars.set("COMPOSE_PROJECT_NAME", &name);
         let top = self.merge_files(trees, &directory, &file_vars, &mut Vec::new())?;
         let env_profiles = file_vars.get(self.environment, "COMPOSE_PROFILES").unwrap_or_default();
@@ -182,7 +182,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Finds the files when no `-f` is given: from `COMPOSE_FILE`, or by default name in `start` or its parents.
-    fn find(&self, current_dir: &Path, start: &Path, file_vars: &FileVariables) -> Result<Vec<PathBuf>> {
+    fn find_compose_files(&self, current_dir: &Path, start: &Path, file_vars: &FileVariables) -> Result<Vec<PathBuf>> {
         let variable = |name: &str| file_vars.get(self.environment, name).filter(|text| !text.is_empty());
         if let Some(files) = variable("COMPOSE_FILE") {
             let separator = variable("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
@@ -195,7 +195,7 @@ impl<'a> Loader<'a> {
                 paths.find(|path| self.exists(path))
             };
             if let Some(file) = first(&DEFAULT_FILE_NAMES) {
-                return Ok(std::iter::once(file).chain(first(&OVERRIDES)).collect());
+                return Ok(std::iter::once(file).chain(first(&OVERRIDE_FILE_NAMES)).collect());
             }
         }
         Err(ComposeError::NoFile(format!(
@@ -224,7 +224,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Resolves the project name. Precedence: command line, environment, last file, directory name.
-    fn name(
+    fn resolve_project_name(
         &self,
         options: &LoadOptions,
         trees: &[Node],
@@ -246,7 +246,7 @@ impl<'a> Loader<'a> {
                 continue;
             };
             let lookup = |name: &str| file_vars.get(self.environment, name);
-            interpolate::tree(&mut node, "name", &lookup, self.warnings)?;
+            interpolate::interpolate_tree(&mut node, "name", &lookup, self.warnings)?;
             let name = project_name(node.as_text().unwrap_or_default());
             if name.is_empty() {
                 return Err(node.error("name: it must contain a letter or digit"));
@@ -279,7 +279,7 @@ impl<'a> Loader<'a> {
             if let Some(included) = top.remove("include") {
                 self.include(included, &mut top, base, file_vars, include_stack)?;
             }
-            merge::maps(&mut all, top, "");
+            merge::merge_maps(&mut all, top, "");
         }
         let services = all.get_mut("services").and_then(Node::as_map_mut);
         for service in services.into_iter().flat_map(Map::values_mut) {
@@ -291,8 +291,8 @@ impl<'a> Loader<'a> {
     /// Interpolates and normalizes one file.
     fn normalize_file(&mut self, mut tree: Node, base: &Path, file_vars: &FileVariables) -> Result<Map> {
         let lookup = |name: &str| file_vars.get(self.environment, name);
-        interpolate::tree(&mut tree, "", &lookup, self.warnings)?;
-        numbers::rewrite(&mut tree, "", self.warnings);
+        interpolate::interpolate_tree(&mut tree, "", &lookup, self.warnings)?;
+        numbers::reformat_unquoted_scalars(&mut tree, "", self.warnings);
         let SpecFile {
             mut top,
             legacy_services,
@@ -320,7 +320,7 @@ impl<'a> Loader<'a> {
             {
                 let file = node.as_map_mut().and_then(|map| map.get_mut("file"));
                 if let Some(Value::Text { text, .. }) = file.map(|file| &mut file.value) {
-                    *text = base.text(text);
+                    *text = base.resolve_to_string(text);
                 }
             }
         }

@@ -25,11 +25,13 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
         MergeMode::Merge => {}
     }
     match (&mut base.value, overlay.value) {
-        (Value::Map(base), Value::Map(overlay)) if key == "logging" && has_other_driver(base, &overlay) => {
+        (Value::Map(base), Value::Map(overlay)) if key == "logging" && drivers_differ(base, &overlay) => {
             *base = overlay;
         }
-        (Value::Map(base), Value::Map(overlay)) => maps(base, overlay, key),
-        (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => lists(base, overlay, key),
+        (Value::Map(base), Value::Map(overlay)) => merge_maps(base, overlay, key),
+        (Value::List(base), Value::List(overlay)) if !REPLACED_LIST_KEYS.contains(&key) => {
+            merge_lists(base, overlay, key)
+        }
         // An empty `command:` clears the inherited command.
         (value, Value::Null) if REPLACED_LIST_KEYS.contains(&key) => *value = Value::Null,
         (_, Value::Null) => {}
@@ -41,7 +43,7 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, key: &str) {
 }
 
 /// Merges the entries of `overlay` into `base`.
-pub(crate) fn maps(base: &mut Map, overlay: Map, key: &str) {
+pub(crate) fn merge_maps(base: &mut Map, overlay: Map, key: &str) {
     for (name, node) in overlay {
         if node.merge_mode == MergeMode::Reset {
             base.remove(&name);
@@ -57,13 +59,13 @@ pub(crate) fn maps(base: &mut Map, overlay: Map, key: &str) {
     }
 }
 
-fn has_other_driver(base: &Map, overlay: &Map) -> bool {
+fn drivers_differ(base: &Map, overlay: &Map) -> bool {
     let driver = |map: &Map| map.get("driver").and_then(Node::as_text).map(ToOwned::to_owned);
     driver(overlay).is_some_and(|overlay| driver(base) != Some(overlay))
 }
 
 /// The container path of a mount-like list item, which must be unique in the merged list.
-fn target(item: &Node, key: &str) -> Option<String> {
+fn mount_target(item: &Node, key: &str) -> Option<String> {
     if !["volumes", "devices", "configs", "secrets"].contains(&key) {
         return None;
     }
@@ -79,13 +81,13 @@ fn target(item: &Node, key: &str) -> Option<String> {
     Some(text.trim_end_matches('/').to_owned())
 }
 
-fn lists(base: &mut Vec<Node>, overlay: Vec<Node>, key: &str) {
+fn merge_lists(base: &mut Vec<Node>, overlay: Vec<Node>, key: &str) {
     for item in overlay {
-        let item_target = target(&item, key);
+        let item_target = mount_target(&item, key);
         let text = item.as_text();
         let same = |existing: &Node| {
             (text.is_some() && existing.as_text() == text)
-                || (item_target.is_some() && target(existing, key) == item_target)
+                || (item_target.is_some() && mount_target(existing, key) == item_target)
         };
         match base.iter_mut().find(|existing| same(existing)) {
             Some(existing) => *existing = item,

@@ -6,7 +6,7 @@ use std::path::Path;
 use berth_wire::docker::{BindOptions, Empty, Mount, PathSet, TmpfsOptions, VolumeOptions};
 use berth_wire::size;
 
-use crate::definitions::{Content, Volume};
+use crate::definitions::{ConfigOrSecretSource, Volume};
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
@@ -56,14 +56,14 @@ pub(crate) fn volume_names(service: &Map) -> Vec<(String, SourceLocation)> {
 
 impl Mounts {
     /// Reads `volumes`.
-    pub(crate) fn volumes(
+    pub(crate) fn parse_volumes(
         &mut self,
         fields: &mut Fields<'_>,
         declared: &BTreeMap<String, Volume>,
         warnings: &Warnings,
     ) -> Result<()> {
         let path = format!("{}.volumes", fields.path);
-        for item in fields.list("volumes")? {
+        for item in fields.take_list("volumes")? {
             let location = item.location.clone();
             match item.value {
                 Value::Text { text, .. } => {
@@ -177,13 +177,15 @@ impl Mounts {
         let location = fields.location.clone();
         let path = fields.path.clone();
         let error = |why: &str| location.error(format!("{path}: {why}"));
-        let kind = fields.text("type")?.unwrap_or_else(|| "volume".to_owned());
-        let source = fields.text("source")?;
-        let target = fields.text("target")?.ok_or_else(|| error("it needs a target"))?;
+        let kind = fields.take_string("type")?.unwrap_or_else(|| "volume".to_owned());
+        let source = fields.take_string("source")?;
+        let target = fields
+            .take_string("target")?
+            .ok_or_else(|| error("it needs a target"))?;
         let mut mount = Mount {
             kind: kind.clone(),
             target,
-            read_only: fields.flag("read_only")?,
+            read_only: fields.take_bool_or_false("read_only")?,
             ..Mount::default()
         };
         let mut label = None;
@@ -191,9 +193,9 @@ impl Mounts {
         match kind.as_str() {
             "bind" => {
                 mount.source = source.ok_or_else(|| error("a bind needs a source"))?;
-                let options = match fields.mapping("bind")? {
+                let options = match fields.take_mapping("bind")? {
                     Some(mut bind) => {
-                        label = bind.text("selinux")?;
+                        label = bind.take_string("selinux")?;
                         bind_options(bind)?
                     }
                     None => BindOptions {
@@ -207,21 +209,21 @@ impl Mounts {
                 if let Some(source) = source {
                     mount.source = self.resolve_volume(&source, declared).map_err(|why| error(&why))?;
                 }
-                if let Some(mut volume) = fields.mapping("volume")? {
+                if let Some(mut volume) = fields.take_mapping("volume")? {
                     mount.volume_options = Some(VolumeOptions {
-                        no_copy: volume.flag("nocopy")?,
-                        subpath: volume.text("subpath")?.unwrap_or_default(),
-                        labels: volume.string_map("labels")?,
+                        no_copy: volume.take_bool_or_false("nocopy")?,
+                        subpath: volume.take_string("subpath")?.unwrap_or_default(),
+                        labels: volume.take_string_map("labels")?,
                         ..VolumeOptions::default()
                     });
                     volume.finish();
                 }
             }
             "tmpfs" => {
-                if let Some(mut tmpfs) = fields.mapping("tmpfs")? {
+                if let Some(mut tmpfs) = fields.take_mapping("tmpfs")? {
                     mount.tmpfs_options = Some(TmpfsOptions {
-                        size_bytes: tmpfs.parsed("size", size::bytes)?.unwrap_or_default(),
-                        mode: tmpfs.bits("mode")?.unwrap_or_default(),
+                        size_bytes: tmpfs.take_parsed("size", size::bytes)?.unwrap_or_default(),
+                        mode: tmpfs.take_file_mode("mode")?.unwrap_or_default(),
                     });
                     tmpfs.finish();
                 }
@@ -239,33 +241,33 @@ impl Mounts {
         fields: &mut Fields<'_>,
         key: &str,
         base_dir: &str,
-        declared: &BTreeMap<String, Content>,
+        declared: &BTreeMap<String, ConfigOrSecretSource>,
         warnings: &Warnings,
     ) -> Result<()> {
         let path = format!("{}.{key}", fields.path);
-        for mut item in fields.list(key)? {
+        for mut item in fields.take_list(key)? {
             if item.as_text().is_some() {
                 let source = item.clone();
                 item.value = Value::Map(Map::from([("source".to_owned(), source)]));
             }
             let location = item.location.clone();
             let mut fields = Fields::new(item, path.as_str(), warnings)?;
-            let source = fields.text("source")?.unwrap_or_default();
+            let source = fields.take_string("source")?.unwrap_or_default();
             let content = declared
                 .get(&source)
                 .ok_or_else(|| location.error(format!("{path}: there is no {source:?} in the top-level {key}")))?;
-            let target = fields.text("target")?.unwrap_or_else(|| source.clone());
+            let target = fields.take_string("target")?.unwrap_or_else(|| source.clone());
             let target = if target.starts_with('/') {
                 target
             } else {
                 format!("{base_dir}{target}")
             };
-            let (uid, gid) = (fields.number("uid")?, fields.number("gid")?);
-            let bits = fields.bits("mode")?;
+            let (uid, gid) = (fields.take_number("uid")?, fields.take_number("gid")?);
+            let bits = fields.take_file_mode("mode")?;
             fields.finish();
             match content {
-                Content::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
-                Content::File(file) => {
+                ConfigOrSecretSource::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
+                ConfigOrSecretSource::File(file) => {
                     if uid.is_some() || gid.is_some() || bits.is_some() {
                         let message =
                             format!("{path}.{source}: the file is bind-mounted, so it keeps its owner and mode");
@@ -273,7 +275,7 @@ impl Mounts {
                     }
                     self.binds.push(format!("{file}:{target}:ro"));
                 }
-                Content::Text(text) => self.uploads.push(Upload {
+                ConfigOrSecretSource::Text(text) => self.uploads.push(Upload {
                     path: target,
                     text: text.clone(),
                     uid: uid.unwrap_or_default(),
@@ -287,11 +289,11 @@ impl Mounts {
 }
 
 fn bind_options(mut fields: Fields<'_>) -> Result<BindOptions> {
-    let recursive = fields.text("recursive")?;
+    let recursive = fields.take_string("recursive")?;
     let is = |word: &str| recursive.as_deref() == Some(word);
     let options = BindOptions {
-        propagation: fields.text("propagation")?.unwrap_or_default(),
-        create_mountpoint: fields.boolean("create_host_path")?.unwrap_or(true),
+        propagation: fields.take_string("propagation")?.unwrap_or_default(),
+        create_mountpoint: fields.take_bool("create_host_path")?.unwrap_or(true),
         non_recursive: is("disabled"),
         read_only_non_recursive: is("writable"),
         read_only_force_recursive: is("readonly"),

@@ -4,52 +4,56 @@
 use std::collections::BTreeMap;
 
 /// Label: the project that a resource belongs to.
-pub const PROJECT: &str = "com.docker.compose.project";
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label: a container's service.
-pub const SERVICE: &str = "com.docker.compose.service";
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// Label: a container's replica number, starting at 1.
-pub const NUMBER: &str = "com.docker.compose.container-number";
+pub const CONTAINER_NUMBER_LABEL: &str = "com.docker.compose.container-number";
 /// Label: a container's host, in listings from the cluster socket.
-pub(crate) const HOST: &str = "berth.host";
+pub(crate) const HOST_LABEL: &str = "berth.host";
 /// Label: `True` for a container created by `compose run`.
-pub const ONE_OFF: &str = "com.docker.compose.oneoff";
+pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label: hash of the configuration that a container was created from.
-pub const HASH: &str = "com.docker.compose.config-hash";
+pub const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Label: the container's image ID.
-pub const IMAGE: &str = "com.docker.compose.image";
+pub const IMAGE_LABEL: &str = "com.docker.compose.image";
 /// Label: the service's dependencies, as `NAME:CONDITION:RESTART,…`.
-pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
+pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label: the project directory, the base of relative paths.
-pub const DIRECTORY: &str = "com.docker.compose.project.working_dir";
+pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Label: the project's Compose files, comma-separated.
-pub const FILES: &str = "com.docker.compose.project.config_files";
+pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 /// Label: the unique ID of a `compose run` container.
-pub const SLUG: &str = "com.docker.compose.slug";
+pub const SLUG_LABEL: &str = "com.docker.compose.slug";
 /// Label: a network's name in the Compose files.
-const NETWORK: &str = "com.docker.compose.network";
+const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.
-const VOLUME: &str = "com.docker.compose.volume";
+const VOLUME_LABEL: &str = "com.docker.compose.volume";
 /// Label: the Compose version that created the resource.
-const VERSION: &str = "com.docker.compose.version";
+const VERSION_LABEL: &str = "com.docker.compose.version";
 
 /// Value of the version label. docker-compose checks it and rejects resources from some early versions.
 const COMPOSE_VERSION: &str = "2.0.0";
 
 fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-    let all = pairs.into_iter().chain([(VERSION, COMPOSE_VERSION)]);
+    let all = pairs.into_iter().chain([(VERSION_LABEL, COMPOSE_VERSION)]);
     all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 pub(crate) fn network_labels(project: &str, key: &str) -> BTreeMap<String, String> {
-    labels([(PROJECT, project), (NETWORK, key)])
+    labels([(PROJECT_LABEL, project), (NETWORK_LABEL, key)])
 }
 
 pub(crate) fn volume_labels(project: &str, key: &str) -> BTreeMap<String, String> {
-    labels([(PROJECT, project), (VOLUME, key)])
+    labels([(PROJECT_LABEL, project), (VOLUME_LABEL, key)])
 }
 
 pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String, String> {
-    labels([(PROJECT, project), (SERVICE, service), (ONE_OFF, "False")])
+    labels([
+        (PROJECT_LABEL, project),
+        (SERVICE_LABEL, service),
+        (ONE_OFF_LABEL, "False"),
+    ])
 }
 
 /// Separator in generated container and image names.

@@ -25,36 +25,38 @@ const STRING_OR_LIST_KEYS: [&str; 7] = [
 pub(crate) fn service(service: &mut Map, base: &PathResolver) {
     legacy_keys(service);
     for key in NAME_VALUE_KEYS {
-        edit(service, key, pairs);
+        update_entry(service, key, name_value_list_to_mapping);
     }
     for key in STRING_OR_LIST_KEYS {
-        edit(service, key, string_to_list);
+        update_entry(service, key, string_to_list);
     }
-    edit(service, "extra_hosts", hosts);
-    edit(service, "extends", |node| string_to_mapping(node, "service"));
-    edit(service, "depends_on", |node| {
+    update_entry(service, "extra_hosts", normalize_extra_hosts);
+    update_entry(service, "extends", |node| string_to_mapping(node, "service"));
+    update_entry(service, "depends_on", |node| {
         names_to_mapping(node, |location| {
             let condition = Node::text(location, "service_started");
             Node::map(location, Map::from([("condition".to_owned(), condition)]))
         });
     });
-    edit(service, "networks", |node| {
+    update_entry(service, "networks", |node| {
         names_to_mapping(node, |location| Node::new(location, Value::Null));
     });
-    edit(service, "build", |node| build(node, base));
-    edit(service, "label_file", |node| {
-        each_text(node, |text| base.text(text));
+    update_entry(service, "build", |node| normalize_build(node, base));
+    update_entry(service, "label_file", |node| {
+        map_list_strings(node, |text| base.resolve_to_string(text));
     });
-    edit(service, "env_file", |node| env_files(node, base));
-    edit(service, "volumes", |node| volumes(node, base));
-    edit(service, "deploy", |node| {
+    update_entry(service, "env_file", |node| env_files(node, base));
+    update_entry(service, "volumes", |node| volumes(node, base));
+    update_entry(service, "deploy", |node| {
         if let Some(deploy) = node.as_map_mut() {
-            edit(deploy, "labels", pairs);
+            update_entry(deploy, "labels", name_value_list_to_mapping);
         }
     });
-    edit(service, "extends", |node| {
+    update_entry(service, "extends", |node| {
         if let Some(extends) = node.as_map_mut() {
-            edit(extends, "file", |node| change_text(node, |text| base.text(text)));
+            update_entry(extends, "file", |node| {
+                map_string(node, |text| base.resolve_to_string(text))
+            });
         }
     });
 }
@@ -76,11 +78,13 @@ pub(crate) fn volume(node: &mut Node, base: &PathResolver) {
     let is_bind = is(node.get("driver"), "local") && is(options.and_then(|options| options.get("o")), "bind");
     let options = node.as_map_mut().and_then(|volume| volume.get_mut("driver_opts"));
     if let Some(options) = options.and_then(Node::as_map_mut).filter(|_| is_bind) {
-        edit(options, "device", |node| change_text(node, |text| base.text(text)));
+        update_entry(options, "device", |node| {
+            map_string(node, |text| base.resolve_to_string(text))
+        });
     }
 }
 
-fn edit(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
+fn update_entry(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
     if let Some(node) = map.get_mut(key) {
         change(node);
     }
@@ -129,7 +133,7 @@ fn string_to_list(node: &mut Node) {
 }
 
 /// Converts a `NAME=VALUE` list to a mapping. A bare name maps to null.
-pub(crate) fn pairs(node: &mut Node) {
+pub(crate) fn name_value_list_to_mapping(node: &mut Node) {
     let Value::List(list) = &node.value else { return };
     let pair = |item: &Node| {
         let text = item.as_text()?;
@@ -153,7 +157,7 @@ fn names_to_mapping(node: &mut Node, value: impl Fn(&SourceLocation) -> Node) {
 }
 
 /// Converts `extra_hosts` to a list of `NAME:ADDRESS`.
-fn hosts(node: &mut Node) {
+fn normalize_extra_hosts(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {
             let mut list = Vec::new();
@@ -169,7 +173,7 @@ fn hosts(node: &mut Node) {
             }
             node.value = Value::List(list);
         }
-        Value::List(_) => each_text(node, |text| match text.split_once('=') {
+        Value::List(_) => map_list_strings(node, |text| match text.split_once('=') {
             Some((name, address)) if !name.contains(':') => {
                 format!("{name}:{}", address.trim_matches(['[', ']']))
             }
@@ -179,32 +183,34 @@ fn hosts(node: &mut Node) {
     }
 }
 
-fn change_text(node: &mut Node, change: impl Fn(&str) -> String) {
+fn map_string(node: &mut Node, change: impl Fn(&str) -> String) {
     if let Value::Text { text, .. } = &mut node.value {
         *text = change(text);
     }
 }
 
-fn each_text(node: &mut Node, change: impl Fn(&str) -> String) {
+fn map_list_strings(node: &mut Node, change: impl Fn(&str) -> String) {
     if let Value::List(list) = &mut node.value {
-        list.iter_mut().for_each(|item| change_text(item, &change));
+        list.iter_mut().for_each(|item| map_string(item, &change));
     }
 }
 
-fn build(node: &mut Node, base: &PathResolver) {
+fn normalize_build(node: &mut Node, base: &PathResolver) {
     string_to_mapping(node, "context");
     let Some(build) = node.as_map_mut() else { return };
-    edit(build, "context", |node| change_text(node, |text| base.context(text)));
+    update_entry(build, "context", |node| {
+        map_string(node, |text| base.resolve_build_context(text))
+    });
     for key in ["args", "labels", "additional_contexts"] {
-        edit(build, key, pairs);
+        update_entry(build, key, name_value_list_to_mapping);
     }
-    edit(build, "additional_contexts", |node| {
+    update_entry(build, "additional_contexts", |node| {
         for context in node.as_map_mut().into_iter().flat_map(Map::values_mut) {
-            change_text(context, |text| base.context(text));
+            map_string(context, |text| base.resolve_build_context(text));
         }
     });
-    edit(build, "extra_hosts", hosts);
-    edit(build, "tags", string_to_list);
+    update_entry(build, "extra_hosts", normalize_extra_hosts);
+    update_entry(build, "tags", string_to_list);
 }
 
 fn env_files(node: &mut Node, base: &PathResolver) {
@@ -214,7 +220,9 @@ fn env_files(node: &mut Node, base: &PathResolver) {
     for item in list {
         string_to_mapping(item, "path");
         if let Some(file) = item.as_map_mut() {
-            edit(file, "path", |node| change_text(node, |text| base.text(text)));
+            update_entry(file, "path", |node| {
+                map_string(node, |text| base.resolve_to_string(text))
+            });
         }
     }
 }
@@ -224,10 +232,12 @@ fn volumes(node: &mut Node, base: &PathResolver) {
         return;
     };
     for item in list {
-        change_text(item, |text| base.volume(text));
+        map_string(item, |text| base.resolve_volume_source(text));
         let Some(volume) = item.as_map_mut() else { continue };
         if volume.get("type").and_then(Node::as_text) == Some("bind") {
-            edit(volume, "source", |node| change_text(node, |text| base.text(text)));
+            update_entry(volume, "source", |node| {
+                map_string(node, |text| base.resolve_to_string(text))
+            });
         }
     }
 }

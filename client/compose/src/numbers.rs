@@ -21,12 +21,14 @@ const STRING_MAP_KEYS: [&str; 8] = [
 const FIXED_NOTATION_EXPONENTS: std::ops::Range<i32> = -4..6;
 
 /// Reformats unquoted numbers in all string maps of a tree. `path` is the node's dotted path.
-pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
+pub(crate) fn reformat_unquoted_scalars(node: &mut Node, path: &str, warnings: &Warnings) {
     let key = path.rsplit('.').next().unwrap_or_default();
     let is_string_map = STRING_MAP_KEYS.contains(&key);
     match &mut node.value {
         Value::Null | Value::Text { .. } => {}
-        Value::List(list) => list.iter_mut().for_each(|node| rewrite(node, path, warnings)),
+        Value::List(list) => list
+            .iter_mut()
+            .for_each(|node| reformat_unquoted_scalars(node, path, warnings)),
         Value::Map(map) => {
             for (name, node) in map {
                 let path = format!("{path}.{name}");
@@ -34,7 +36,7 @@ pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
                     && let Value::Text { text, plain } = &mut node.value
                     && *plain
                 {
-                    let Some(number) = rewritten(text) else { continue };
+                    let Some(number) = reformat_scalar(text) else { continue };
                     if parse_bool(text).is_none() {
                         let path = path.trim_start_matches('.');
                         let message = format!("{path}: {text} without quotes is a number: it becomes {number}");
@@ -42,7 +44,7 @@ pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
                     }
                     (*text, *plain) = (number, false);
                 } else {
-                    rewrite(node, &path, warnings);
+                    reformat_unquoted_scalars(node, &path, warnings);
                 }
             }
         }
@@ -50,7 +52,7 @@ pub(crate) fn rewrite(node: &mut Node, path: &str, warnings: &Warnings) {
 }
 
 /// Docker Compose's rendering of an unquoted scalar; `None` if unchanged.
-fn rewritten(text: &str) -> Option<String> {
+fn reformat_scalar(text: &str) -> Option<String> {
     let changed = match text {
         "True" | "TRUE" => "true".to_owned(),
         "False" | "FALSE" => "false".to_owned(),
@@ -100,7 +102,7 @@ fn reformat_float(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::rewritten;
+    use super::reformat_scalar;
 
     #[test]
     fn numbers_are_reformatted_like_docker() {
@@ -126,7 +128,7 @@ mod tests {
             ("True", "true"),
             ("FALSE", "false"),
         ] {
-            assert_eq!(rewritten(text).as_deref(), Some(expected), "{text}");
+            assert_eq!(reformat_scalar(text).as_deref(), Some(expected), "{text}");
         }
         for text in [
             "",
@@ -153,7 +155,7 @@ mod tests {
             "...",
             "++1",
         ] {
-            assert_eq!(rewritten(text), None, "{text}");
+            assert_eq!(reformat_scalar(text), None, "{text}");
         }
     }
 }

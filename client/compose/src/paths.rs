@@ -31,7 +31,7 @@ pub(crate) fn is_path(source: &str) -> bool {
 
 impl PathResolver {
     /// Resolves a path to an absolute one.
-    pub(crate) fn path(&self, text: &str) -> PathBuf {
+    pub(crate) fn resolve(&self, text: &str) -> PathBuf {
         let home = self.home.as_deref().filter(|_| text == "~" || text.starts_with("~/"));
         match home {
             Some(home) => clean_path(Path::new(&format!("{home}{}", &text[1..]))),
@@ -39,24 +39,24 @@ impl PathResolver {
         }
     }
 
-    pub(crate) fn text(&self, text: &str) -> String {
-        self.path(text).to_string_lossy().into_owned()
+    pub(crate) fn resolve_to_string(&self, text: &str) -> String {
+        self.resolve(text).to_string_lossy().into_owned()
     }
 
     /// Makes a build context absolute, unless it is a URL, a Git repository or a service reference.
-    pub(crate) fn context(&self, text: &str) -> String {
+    pub(crate) fn resolve_build_context(&self, text: &str) -> String {
         let remote_prefixes = ["git@", "github.com/", "service:"];
         if text.contains("://") || remote_prefixes.iter().any(|prefix| text.starts_with(prefix)) {
             text.to_owned()
         } else {
-            self.text(text)
+            self.resolve_to_string(text)
         }
     }
 
     /// Makes the source of `SOURCE:TARGET[:MODE]` absolute if it is a host path.
-    pub(crate) fn volume(&self, text: &str) -> String {
+    pub(crate) fn resolve_volume_source(&self, text: &str) -> String {
         match text.split_once(':') {
-            Some((source, rest)) if is_path(source) => format!("{}:{rest}", self.text(source)),
+            Some((source, rest)) if is_path(source) => format!("{}:{rest}", self.resolve_to_string(source)),
             Some(_) | None => text.to_owned(),
         }
     }
@@ -83,9 +83,12 @@ mod tests {
             ("data:/x", "data:/x"),
             ("/anonymous", "/anonymous"),
         ] {
-            assert_eq!(base.volume(text), expected, "{text}");
+            assert_eq!(base.resolve_volume_source(text), expected, "{text}");
         }
-        assert_eq!(base.context("web"), "/srv/app/web");
-        assert_eq!(base.context("https://h/x.git#main"), "https://h/x.git#main");
+        assert_eq!(base.resolve_build_context("web"), "/srv/app/web");
+        assert_eq!(
+            base.resolve_build_context("https://h/x.git#main"),
+            "https://h/x.git#main"
+        );
     }
 }

@@ -10,9 +10,9 @@ use std::fmt;
 
 use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
 
-pub use engine_state::{ExistingResources, is_unknown, number_of, service_of};
+pub use engine_state::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 pub use existing::{ContainerAction, DownOptions, ImageRemoval};
-pub use one_off::OneOff;
+pub use one_off::OneOffOptions;
 pub use up::{Recreate, UpOptions};
 
 use crate::mounts::Upload;

@@ -18,10 +18,10 @@ impl Project {
     #[must_use]
     pub fn container_name(&self, service: &Service, number: u32) -> String {
         let own = service.container_name.clone();
-        own.unwrap_or_else(|| self.name_of_container(&service.name, number))
+        own.unwrap_or_else(|| self.generated_container_name(&service.name, number))
     }
 
-    fn name_of_container(&self, service: &str, number: u32) -> String {
+    fn generated_container_name(&self, service: &str, number: u32) -> String {
         let Self { name, separator, .. } = self;
         format!("{name}{separator}{service}{separator}{number}")
     }
@@ -38,9 +38,9 @@ impl Project {
     }
 
     /// The names that a service's containers will have.
-    pub(crate) fn names_of(&self, service: &str) -> Vec<String> {
+    pub(crate) fn planned_container_names(&self, service: &str) -> Vec<String> {
         let Some(service) = self.services.get(service) else {
-            return vec![self.name_of_container(service, 1)];
+            return vec![self.generated_container_name(service, 1)];
         };
         (1..=service.scale.max(1))
             .map(|number| self.container_name(service, number))
@@ -141,9 +141,9 @@ impl Project {
     }
 
     /// The service's config hash. Containers are recreated when it changes.
-    pub(crate) fn hash(&self, service: &Service) -> String {
+    pub(crate) fn config_hash(&self, service: &Service) -> String {
         // Scaling another service must not change this service's hash.
-        let first = |name: &str| self.names_of(name).into_iter().take(1).collect();
+        let first = |name: &str| self.planned_container_names(name).into_iter().take(1).collect();
         let request = self.base_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);
         let digest = Sha256::digest(document.to_string());
@@ -167,12 +167,12 @@ impl Project {
             format!("{name}:{condition}:{}", dependency.restart)
         });
         for (name, value) in [
-            (names::NUMBER, number.to_string()),
-            (names::HASH, self.hash(service)),
-            (names::IMAGE, image.unwrap_or_default().to_owned()),
-            (names::DEPENDS_ON, dependencies.collect::<Vec<_>>().join(",")),
-            (names::DIRECTORY, self.directory.to_string_lossy().into_owned()),
-            (names::FILES, files.collect::<Vec<_>>().join(",")),
+            (names::CONTAINER_NUMBER_LABEL, number.to_string()),
+            (names::CONFIG_HASH_LABEL, self.config_hash(service)),
+            (names::IMAGE_LABEL, image.unwrap_or_default().to_owned()),
+            (names::DEPENDS_ON_LABEL, dependencies.collect::<Vec<_>>().join(",")),
+            (names::WORKING_DIR_LABEL, self.directory.to_string_lossy().into_owned()),
+            (names::CONFIG_FILES_LABEL, files.collect::<Vec<_>>().join(",")),
         ] {
             labels.insert(name.to_owned(), value);
         }

@@ -16,7 +16,7 @@ pub use dependencies::{Condition, Dependency};
 pub use process::shell_split;
 
 use crate::context::Context;
-use crate::definitions::DEFAULT;
+use crate::definitions::DEFAULT_NETWORK;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::mounts::{Mounts, Upload};
@@ -101,7 +101,7 @@ impl Service {
         let mut fields = Fields::new(node, format!("services.{name}"), context.warnings)?;
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
         let build = Build::read(&mut fields, context)?;
-        let image = match (fields.text("image")?, &build) {
+        let image = match (fields.take_string("image")?, &build) {
             (Some(image), _) => image,
             (None, Some(_)) => format!("{}{}{name}", context.project, context.separator),
             (None, None) => {
@@ -122,8 +122,8 @@ impl Service {
         let mut depends_on = dependencies::read(&mut fields)?;
         let shares = dependencies::SharedResources::read(&mut fields, &mut host, &mut depends_on, context)?;
         let networks = networks(&mut fields, &mut host, context)?;
-        let container_name = fields.text("container_name")?;
-        let scale = fields.number("scale")?.or(deployed.replicas).unwrap_or(1);
+        let container_name = fields.take_string("container_name")?;
+        let scale = fields.take_number("scale")?.or(deployed.replicas).unwrap_or(1);
         if let Some(container) = container_name.as_ref().filter(|_| scale > 1) {
             return Err(location.error(format!(
                 "services.{name}: {scale} containers cannot all be called {container:?} (container_name)"
@@ -134,11 +134,11 @@ impl Service {
             location,
             image,
             build,
-            pull: fields.parsed("pull_policy", pull_policy)?.unwrap_or_default(),
-            platform: fields.text("platform")?,
+            pull: fields.take_parsed("pull_policy", pull_policy)?.unwrap_or_default(),
+            platform: fields.take_string("platform")?,
             scale,
             container_name,
-            attach: fields.boolean("attach")?.unwrap_or(true),
+            attach: fields.take_bool("attach")?.unwrap_or(true),
             depends_on,
             uploads: mounts.uploads,
             volumes: mounts.volumes.into_iter().collect(),
@@ -165,7 +165,7 @@ fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
         "daily" => Ok(PullPolicy::After(SECONDS_PER_DAY)),
         "weekly" => Ok(PullPolicy::After(7 * SECONDS_PER_DAY)),
         _ => {
-            let every = text.strip_prefix("every_").and_then(seconds);
+            let every = text.strip_prefix("every_").and_then(parse_duration_seconds);
             every
                 .map(PullPolicy::After)
                 .ok_or("it must be always, missing, never, build, daily, weekly or every_TIME, such as every_12h")
@@ -174,7 +174,7 @@ fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
 }
 
 /// Parses a duration with units w, d, h, m or s, such as `1d12h`.
-fn seconds(text: &str) -> Option<u64> {
+fn parse_duration_seconds(text: &str) -> Option<u64> {
     let (mut sum, mut rest) = (0_u64, text);
     while !rest.is_empty() {
         let end = rest.find(|letter: char| !letter.is_ascii_digit())?;
@@ -194,7 +194,7 @@ fn seconds(text: &str) -> Option<u64> {
 
 fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {
     let mut mounts = Mounts::default();
-    mounts.volumes(fields, context.volumes, context.warnings)?;
+    mounts.parse_volumes(fields, context.volumes, context.warnings)?;
     mounts.configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
     mounts.configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context.warnings)?;
     Ok(mounts)
@@ -207,7 +207,7 @@ fn networks(
     context: &Context<'_>,
 ) -> Result<Vec<(String, EndpointSettings)>> {
     let location = fields.location.clone();
-    let requested = fields.named_mappings("networks")?;
+    let requested = fields.take_named_mappings("networks")?;
     if !host.network_mode.is_empty() {
         if requested.is_empty() {
             return Ok(Vec::new());
@@ -220,18 +220,18 @@ fn networks(
             let why = format!("{}: there is no {name:?} in the top-level networks", fields.path);
             return Err(fields.location.error(why));
         }
-        let priority = fields.number::<i64>("priority")?.unwrap_or_default();
+        let priority = fields.take_number::<i64>("priority")?.unwrap_or_default();
         let addresses = EndpointIpam {
-            ipv4_address: fields.text("ipv4_address")?.unwrap_or_default(),
-            ipv6_address: fields.text("ipv6_address")?.unwrap_or_default(),
-            link_local_ips: Some(fields.strings("link_local_ips")?).filter(|list| !list.is_empty()),
+            ipv4_address: fields.take_string("ipv4_address")?.unwrap_or_default(),
+            ipv6_address: fields.take_string("ipv6_address")?.unwrap_or_default(),
+            link_local_ips: Some(fields.take_strings("link_local_ips")?).filter(|list| !list.is_empty()),
         };
-        let options = fields.string_map("driver_opts")?;
+        let options = fields.take_string_map("driver_opts")?;
         let settings = EndpointSettings {
             ipam_config: (addresses != EndpointIpam::default()).then_some(addresses),
-            aliases: Some(fields.strings("aliases")?),
-            mac_address: fields.text("mac_address")?.unwrap_or_default(),
-            gw_priority: fields.number("gw_priority")?.unwrap_or_default(),
+            aliases: Some(fields.take_strings("aliases")?),
+            mac_address: fields.take_string("mac_address")?.unwrap_or_default(),
+            gw_priority: fields.take_number("gw_priority")?.unwrap_or_default(),
             driver_opts: (!options.is_empty()).then_some(options),
             ..EndpointSettings::default()
         };
@@ -244,7 +244,7 @@ fn networks(
             aliases: Some(Vec::new()),
             ..EndpointSettings::default()
         };
-        found.push((0, DEFAULT.to_owned(), settings));
+        found.push((0, DEFAULT_NETWORK.to_owned(), settings));
     }
     found.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let name = |name: &String| context.networks.get(name).map(|network| network.create.name.clone());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{IpamConfig, NetworkCreate, NetworkIpam, VolumeCreate};
 
-use crate::definitions::{Content, DEFAULT, Network, Volume};
+use crate::definitions::{ConfigOrSecretSource, DEFAULT_NETWORK, Network, Volume};
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::load::{FileVariables, LoadEnvironment};
@@ -12,7 +12,7 @@ use crate::names;
 use crate::tree::Node;
 
 /// Parses `external: true` or the legacy `external: {name: NAME}`.
-fn external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
+fn parse_external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
     let Some(node) = fields.take("external") else {
         return Ok((false, None));
     };
@@ -27,43 +27,43 @@ fn external(fields: &mut Fields<'_>) -> Result<(bool, Option<String>)> {
 
 /// Returns whether a resource is external, and its name in the engine.
 fn resource_name(fields: &mut Fields<'_>, project: &str, key: &str) -> Result<(bool, String)> {
-    let (external, external_name) = external(fields)?;
+    let (external, external_name) = parse_external(fields)?;
     let default_name = if external {
         key.to_owned()
     } else {
         format!("{project}_{key}")
     };
-    let name = external_name.or(fields.text("name")?);
+    let name = external_name.or(fields.take_string("name")?);
     Ok((external, name.unwrap_or(default_name)))
 }
 
 pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Network>> {
     let mut all = BTreeMap::new();
-    for (key, mut fields) in top.named_mappings("networks")? {
+    for (key, mut fields) in top.take_named_mappings("networks")? {
         let (external, name) = resource_name(&mut fields, project, &key)?;
         let mut create = NetworkCreate {
             name,
-            driver: fields.text("driver")?.unwrap_or_default(),
-            options: fields.string_map("driver_opts")?,
-            internal: fields.flag("internal")?,
-            attachable: fields.flag("attachable")?,
-            enable_ipv4: fields.boolean("enable_ipv4")?,
-            enable_ipv6: fields.boolean("enable_ipv6")?,
+            driver: fields.take_string("driver")?.unwrap_or_default(),
+            options: fields.take_string_map("driver_opts")?,
+            internal: fields.take_bool_or_false("internal")?,
+            attachable: fields.take_bool_or_false("attachable")?,
+            enable_ipv4: fields.take_bool("enable_ipv4")?,
+            enable_ipv6: fields.take_bool("enable_ipv6")?,
             labels: labels(&mut fields)?,
             ..NetworkCreate::default()
         };
-        if let Some(ipam) = fields.mapping("ipam")? {
+        if let Some(ipam) = fields.take_mapping("ipam")? {
             create.ipam = parse_ipam(ipam)?;
         }
         fields.finish();
         create.labels.extend(names::network_labels(project, &key));
         all.insert(key, Network { external, create });
     }
-    all.entry(DEFAULT.to_owned()).or_insert_with(|| Network {
+    all.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| Network {
         external: false,
         create: NetworkCreate {
-            name: format!("{project}_{DEFAULT}"),
-            labels: names::network_labels(project, DEFAULT),
+            name: format!("{project}_{DEFAULT_NETWORK}"),
+            labels: names::network_labels(project, DEFAULT_NETWORK),
             ..NetworkCreate::default()
         },
     });
@@ -74,24 +74,24 @@ pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<S
 fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
     let mut config = Vec::new();
     let path = format!("{}.config", fields.path);
-    for item in fields.list("config")? {
+    for item in fields.take_list("config")? {
         let mut subnet = fields.nested(item, &path)?;
         config.push(IpamConfig {
-            subnet: subnet.text("subnet")?.unwrap_or_default(),
-            ip_range: subnet.text("ip_range")?.unwrap_or_default(),
-            gateway: subnet.text("gateway")?.unwrap_or_default(),
-            auxiliary_addresses: subnet.string_map("aux_addresses")?,
+            subnet: subnet.take_string("subnet")?.unwrap_or_default(),
+            ip_range: subnet.take_string("ip_range")?.unwrap_or_default(),
+            gateway: subnet.take_string("gateway")?.unwrap_or_default(),
+            auxiliary_addresses: subnet.take_string_map("aux_addresses")?,
         });
         subnet.finish();
     }
-    let driver = fields.text("driver")?;
-    let options = fields.string_map("options")?;
+    let driver = fields.take_string("driver")?;
+    let options = fields.take_string_map("options")?;
     fields.finish();
     if driver.is_none() && options.is_empty() && config.is_empty() {
         return Ok(None);
     }
     Ok(Some(NetworkIpam {
-        driver: driver.unwrap_or_else(|| DEFAULT.to_owned()),
+        driver: driver.unwrap_or_else(|| DEFAULT_NETWORK.to_owned()),
         options: (!options.is_empty()).then_some(options),
         config,
     }))
@@ -99,12 +99,12 @@ fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
 
 pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Volume>> {
     let mut all = BTreeMap::new();
-    for (key, mut fields) in top.named_mappings("volumes")? {
+    for (key, mut fields) in top.take_named_mappings("volumes")? {
         let (external, name) = resource_name(&mut fields, project, &key)?;
         let mut create = VolumeCreate {
             name,
-            driver: fields.text("driver")?.unwrap_or_default(),
-            driver_opts: fields.string_map("driver_opts")?,
+            driver: fields.take_string("driver")?.unwrap_or_default(),
+            driver_opts: fields.take_string_map("driver_opts")?,
             labels: labels(&mut fields)?,
         };
         fields.finish();
@@ -116,8 +116,8 @@ pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<St
 
 /// Labels as a mapping or a list of `NAME=VALUE`.
 fn labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
-    fields.transform("labels", crate::normalize::pairs);
-    fields.string_map("labels")
+    fields.transform("labels", crate::normalize::name_value_list_to_mapping);
+    fields.take_string_map("labels")
 }
 
 pub(crate) fn configs_or_secrets(
@@ -125,11 +125,11 @@ pub(crate) fn configs_or_secrets(
     kind: &str,
     environment: &dyn LoadEnvironment,
     file_vars: &FileVariables,
-) -> Result<BTreeMap<String, Content>> {
+) -> Result<BTreeMap<String, ConfigOrSecretSource>> {
     let mut all = BTreeMap::new();
-    for (key, mut fields) in top.named_mappings(kind)? {
+    for (key, mut fields) in top.take_named_mappings(kind)? {
         let location = fields.location.clone();
-        let (external, _) = external(&mut fields)?;
+        let (external, _) = parse_external(&mut fields)?;
         fields.reject_unsupported(&[
             ("driver", "secret drivers (driver)"),
             ("template_driver", "templates (template_driver)"),
@@ -137,20 +137,22 @@ pub(crate) fn configs_or_secrets(
         for unused in ["name", "labels"] {
             fields.take(unused);
         }
-        let text = fields.parsed("content", |text| Ok(text.to_owned()))?;
-        let file = fields.text("file")?;
-        let variable = fields.text("environment")?;
+        let text = fields.take_parsed("content", |text| Ok(text.to_owned()))?;
+        let file = fields.take_string("file")?;
+        let variable = fields.take_string("environment")?;
         fields.finish();
         let content = match (file, text, variable) {
             // Defer the error until a service uses this config or secret.
-            _ if external => Content::Missing("not supported: Swarm secrets and configs (external)".to_owned()),
-            (Some(file), None, None) => Content::File(file),
-            (None, Some(text), None) => Content::Text(text),
+            _ if external => {
+                ConfigOrSecretSource::Missing("not supported: Swarm secrets and configs (external)".to_owned())
+            }
+            (Some(file), None, None) => ConfigOrSecretSource::File(file),
+            (None, Some(text), None) => ConfigOrSecretSource::Text(text),
             (None, None, Some(name)) => {
                 let text = file_vars.get(environment, &name);
                 text.map_or_else(
-                    || Content::Missing(format!("the variable {name} is not set")),
-                    Content::Text,
+                    || ConfigOrSecretSource::Missing(format!("the variable {name} is not set")),
+                    ConfigOrSecretSource::Text,
                 )
             }
             _ => {

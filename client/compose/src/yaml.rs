@@ -32,7 +32,7 @@ const STRING_TAG: &str = "tag:yaml.org,2002:str";
 
 /// An anchored node, with its node count and depth.
 #[derive(Debug, Clone)]
-struct Anchored {
+struct AnchoredNode {
     node: Node,
     nodes: usize,
     depth: usize,
@@ -55,7 +55,7 @@ struct OpenCollection {
 struct Builder<'a> {
     file: &'a Arc<str>,
     open: Vec<OpenCollection>,
-    anchors: BTreeMap<String, Anchored>,
+    anchors: BTreeMap<String, AnchoredNode>,
     nodes: usize,
     documents: Vec<Node>,
 }
@@ -83,8 +83,8 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
     loop {
         let event = parser.next_event().map_err(|error| {
             let mark = error.problem_mark().or(error.context_mark());
-            let line = mark.map_or(0, |mark| line_of(mark.line));
-            let (line, message) = explain(text, line, error.problem());
+            let line = mark.map_or(0, |mark| one_based_line(mark.line));
+            let (line, message) = explain_parse_error(text, line, error.problem());
             builder.location(line).error(message)
         })?;
         if event.data == EventData::StreamEnd {
@@ -99,7 +99,7 @@ pub(crate) fn parse(file: &Arc<str>, text: &str) -> Result<Vec<Node>> {
 }
 
 /// Converts the parser's 0-based line number to 1-based.
-fn line_of(line: u64) -> usize {
+fn one_based_line(line: u64) -> usize {
     usize::try_from(line).unwrap_or(usize::MAX).saturating_add(1)
 }
 
@@ -118,7 +118,7 @@ fn common_mistake(line: &str) -> Option<&'static str> {
 }
 
 /// The line and message for a parse error, preferring a common mistake found nearby.
-fn explain(text: &str, line: usize, info: &str) -> (usize, String) {
+fn explain_parse_error(text: &str, line: usize, info: &str) -> (usize, String) {
     let mut near = text.lines().enumerate().skip(line.saturating_sub(2)).take(3);
     let found = near.find_map(|(at, line)| Some((at + 1, common_mistake(line)?.to_owned())));
     found.unwrap_or_else(|| (line, info.to_owned()))
@@ -145,7 +145,7 @@ impl Builder<'_> {
     }
 
     fn handle_event(&mut self, event: Event) -> Result<()> {
-        let location = self.location(line_of(event.start_mark.line));
+        let location = self.location(one_based_line(event.start_mark.line));
         match event.data {
             EventData::Scalar {
                 anchor,
@@ -190,9 +190,9 @@ impl Builder<'_> {
         };
         self.nodes += found.nodes;
         if self.nodes > MAX_NODES {
-            return Err(too_many(&location));
+            return Err(too_many_nodes_error(&location));
         }
-        let Anchored { mut node, nodes, depth } = found.clone();
+        let AnchoredNode { mut node, nodes, depth } = found.clone();
         node.location = location;
         self.add(node, None, nodes, depth)
     }
@@ -237,14 +237,14 @@ impl Builder<'_> {
     /// Adds a completed node to its parent collection, or as a document.
     fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
         if self.nodes > MAX_NODES {
-            return Err(too_many(&node.location));
+            return Err(too_many_nodes_error(&node.location));
         }
         if self.open.len() + depth > MAX_DEPTH {
             return Err(node.error(format!("more than {MAX_DEPTH} lists and mappings are nested")));
         }
         if let Some(anchor) = anchor {
             let node = node.clone();
-            self.anchors.insert(anchor, Anchored { node, nodes, depth });
+            self.anchors.insert(anchor, AnchoredNode { node, nodes, depth });
         }
         let Some(open) = self.open.last_mut() else {
             self.documents.push(node);
@@ -277,7 +277,7 @@ impl Builder<'_> {
     }
 }
 
-fn too_many(location: &SourceLocation) -> crate::error::ComposeError {
+fn too_many_nodes_error(location: &SourceLocation) -> crate::error::ComposeError {
     location.error(format!(
         "the file has more than {MAX_NODES} values after expanding aliases"
     ))

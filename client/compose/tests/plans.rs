@@ -7,7 +7,7 @@ use std::path::Path;
 
 use berth_compose::{
     Call, ContainerAction, DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, Recreate,
-    UpOptions, number_of, service_of,
+    UpOptions, replica_number, service_name_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 
@@ -60,14 +60,14 @@ impl FakeEngine {
     }
 
     /// Whether another container runs as the same replica.
-    fn has_running_twin(&mut self, reference: &str) -> bool {
+    fn has_running_duplicate_replica(&mut self, reference: &str) -> bool {
         let one = self.container(reference).clone();
         let mut running = self
             .resources
             .containers
             .iter()
             .filter(|row| row.id != one.id && row.state == "running");
-        running.any(|row| service_of(row) == service_of(&one) && number_of(row) == number_of(&one))
+        running.any(|row| service_name_of(row) == service_name_of(&one) && replica_number(row) == replica_number(&one))
     }
 
     fn execute(&mut self, plan: &Plan) {
@@ -112,7 +112,7 @@ impl FakeEngine {
                     });
                 }
                 Call::Start(container) | Call::Restart(container) => {
-                    assert!(!self.has_running_twin(container), "{container}:\n{plan}");
+                    assert!(!self.has_running_duplicate_replica(container), "{container}:\n{plan}");
                     "running".clone_into(&mut self.container(container).state);
                 }
                 Call::Stop(container) | Call::Kill(container) => {
@@ -139,7 +139,7 @@ const SHOP: &str = "services:\n  web:\n    image: web\n    depends_on: {db: {con
                     db:\n    image: db\n    volumes: [\"data:/data\", /cache]\n  side:\n    image: side\n    \
                     network_mode: service:web\nvolumes: {data: {}}\n";
 
-fn steps(plan: &Plan) -> String {
+fn format_steps(plan: &Plan) -> String {
     let line = |step: &berth_compose::Step| {
         let about = step.subject.trim_start_matches("Container shop-");
         format!("{} {about}", step.call.status_labels().0)
@@ -148,13 +148,13 @@ fn steps(plan: &Plan) -> String {
 }
 
 /// The steps that `up` plans for this file and options while the `shop` project is running.
-fn change(text: &'static str, options: &UpOptions) -> String {
+fn up_steps_after_change(text: &'static str, options: &UpOptions) -> String {
     let shop = project(SHOP);
     let mut engine = FakeEngine::with_images(&shop);
     engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
     let plan = project(text).up(&engine.resources, options).expect("a plan");
     engine.execute(&plan);
-    steps(&plan)
+    format_steps(&plan)
 }
 
 fn recreate_steps(name: &str) -> String {
@@ -167,24 +167,24 @@ fn changes_recreate_only_affected_containers() {
     let without = "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
     let plain = UpOptions::default();
     // A second `up` changes nothing, and orphans are kept by default.
-    assert_eq!(change(SHOP, &plain), "");
-    assert_eq!(change(without, &plain), "");
+    assert_eq!(up_steps_after_change(SHOP, &plain), "");
+    assert_eq!(up_steps_after_change(without, &plain), "");
     // A container that shares a recreated container's network namespace is recreated too.
     assert_eq!(
-        change(changed, &plain),
+        up_steps_after_change(changed, &plain),
         format!("{}, {}", recreate_steps("web-1"), recreate_steps("side-1"))
     );
     let never = UpOptions {
         recreate: Recreate::Never,
         ..UpOptions::default()
     };
-    assert_eq!(change(changed, &never), "");
+    assert_eq!(up_steps_after_change(changed, &never), "");
     let clean = UpOptions {
         remove_orphans: true,
         ..UpOptions::default()
     };
     assert_eq!(
-        change(without, &clean),
+        up_steps_after_change(without, &clean),
         "Stopping side-1, Removing side-1, Stopping web-1, Removing web-1"
     );
 }
@@ -200,7 +200,7 @@ fn scale_sets_replica_count() {
             scale: BTreeMap::from([(service.to_owned(), number)]),
             ..UpOptions::default()
         };
-        assert_eq!(change(SHOP, &options), expected, "{service}={number}");
+        assert_eq!(up_steps_after_change(SHOP, &options), expected, "{service}={number}");
     }
 }
 
@@ -218,7 +218,7 @@ fn recreated_container_inherits_anonymous_volumes() {
     for (new_volumes, expected) in [(false, true), (true, false)] {
         options.new_volumes = new_volumes;
         let plan = shop.up(&engine.resources, &options).expect("a plan");
-        assert_eq!(steps(&plan), recreate_steps("db-1"));
+        assert_eq!(format_steps(&plan), recreate_steps("db-1"));
         let requests = plan.steps.iter().filter_map(|step| {
             if let Call::CreateContainer { request, .. } = &step.call {
                 request.host_config.binds.clone()
@@ -237,10 +237,10 @@ fn down_removes_all_selected_resources() {
     let mut engine = FakeEngine::with_images(&shop);
     engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
     // No Compose files are needed: the order comes from labels.
-    let stop = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Stop);
-    assert_eq!(steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
-    let start = Plan::on_existing(&engine.resources, None, &[], ContainerAction::Start);
-    assert_eq!(steps(&start), "");
+    let stop = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Stop);
+    assert_eq!(format_steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
+    let start = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Start);
+    assert_eq!(format_steps(&start), "");
     let down = Plan::down(&engine.resources, "shop", None, &DownOptions::default());
     engine.execute(&down);
     assert!(engine.resources.containers.is_empty() && engine.resources.networks.is_empty());
@@ -261,7 +261,11 @@ fn container_on_unresponsive_host_is_treated_as_possibly_running() {
     for container in &mut engine.resources.containers {
         "unknown".clone_into(&mut container.state);
     }
-    let count = |action| Plan::on_existing(&engine.resources, None, &[], action).steps.len();
+    let count = |action| {
+        Plan::for_existing_containers(&engine.resources, None, &[], action)
+            .steps
+            .len()
+    };
     assert_eq!(
         [ContainerAction::Start, ContainerAction::Stop, ContainerAction::Kill].map(count),
         [3; 3]
@@ -310,7 +314,12 @@ fn up_recovers_from_interruption_at_any_step() {
         // The engine lists the newest containers first.
         engine.resources.containers.reverse();
         if starts {
-            engine.execute(&Plan::on_existing(&engine.resources, None, &[], ContainerAction::Start));
+            engine.execute(&Plan::for_existing_containers(
+                &engine.resources,
+                None,
+                &[],
+                ContainerAction::Start,
+            ));
         }
         engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
         assert_eq!(engine.resources.containers.len(), 3, "after {done} steps");
@@ -332,7 +341,7 @@ fn replacement_with_possibly_missing_uploads_is_recreated() {
     engine.container("shop-web-1").names = vec!["/0123456789ab_shop-web-1".to_owned()];
     let plan = shop.up(&engine.resources, &UpOptions::default()).expect("a plan");
     assert!(
-        steps(&plan).starts_with("Creating web-1, Copying web-1, Removing"),
+        format_steps(&plan).starts_with("Creating web-1, Copying web-1, Removing"),
         "{plan}"
     );
 }

@@ -12,16 +12,18 @@ use std::path::{Path, PathBuf};
 
 use case::Case;
 
-fn outcome(case: &Case) -> Result<String, String> {
+fn run_case(case: &Case) -> Result<String, String> {
     let project = case.project()?;
     let mut lines: Vec<String> = project.warnings.iter().map(|note| format!("note: {note}")).collect();
     if project.name != "app" {
         lines.push(format!("project: {}", project.name));
     }
-    let calls = case.calls(&project)?;
+    let calls = case.planned_engine_calls(&project)?;
     // The output of `compose config` must parse back to the same project.
-    let printed = case.printed(project.yaml());
-    let again = printed.project().and_then(|project| printed.calls(&project));
+    let printed = case.with_config_output(project.yaml());
+    let again = printed
+        .project()
+        .and_then(|project| printed.planned_engine_calls(&project));
     assert_eq!(again.as_ref(), Ok(&calls), "{}", project.yaml());
     lines.extend(calls);
     Ok(lines.join("\n"))
@@ -48,7 +50,7 @@ fn projects_match_golden_files() {
         for case in text.split("\n## ").filter(|case| !case.trim().is_empty()) {
             let case = case.strip_prefix("## ").unwrap_or(case);
             let given = case.split("\n=>").next().unwrap_or(case).trim_end();
-            let outcome = outcome(&Case::read(given));
+            let outcome = run_case(&Case::read(given));
             let outcome = outcome.unwrap_or_else(|error| format!("error: {error}"));
             rendered.push_str(&format!("## {given}\n=>\n{outcome}\n\n"));
             count += 1;

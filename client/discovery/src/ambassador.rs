@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::services::{SharedServices, follow};
+use crate::services::{SharedServices, sync_service_cache};
 pub use balancer::{PortRule, Target};
 pub use route::{Route, RouteTimeouts};
 
@@ -61,7 +61,7 @@ impl Ambassador {
             signal(SignalKind::user_defined1())?,
             routes.clone(),
         ));
-        background.spawn(follow(store, services));
+        background.spawn(sync_service_cache(store, services));
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for (port, route) in ports {

@@ -58,10 +58,10 @@ pub use documents::{CHANGES, Change, HEALTHY, INSTANCES, InstanceDocument, PortD
 pub use fencing::{Fences, Fencing};
 pub use host::{engine_url, hostname};
 use instances::desired_instances;
-pub use instances::{SHORT_ID, parse_endpoint_key, why_unreachable};
+pub use instances::{SHORT_ID_LEN, parse_endpoint_key, why_unreachable};
 use key_cache::{ContainerKeys, DesiredKeyCache};
 use known_keys::{KnownKeys, Write, directory_of};
-use layouts::{HostSettings, own_keys};
+use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
 use renewal_schedule::aligned_delay;
@@ -250,7 +250,7 @@ impl Announcer {
         let admitted = |fencing: &mut Option<Fencing>, all: &Registrations| {
             fencing
                 .as_mut()
-                .map_or_else(|| Arc::clone(all), |fencing| fencing.admitted(all))
+                .map_or_else(|| Arc::clone(all), |fencing| fencing.registrable_containers(all))
         };
         let v3 = V3Writer::start(&self);
         let shutdown_action = loop {
@@ -258,7 +258,7 @@ impl Announcer {
             self.warnings.check_new_containers(&containers, &self.layouts);
             let own = admitted(&mut fencing, &containers);
             let round = self.reconcile(&own).await;
-            self.confirm(containers, round.is_ok());
+            self.report_sync_result(containers, round.is_ok());
             if round.is_ok() {
                 v3.update(&self, own);
             }
@@ -291,7 +291,7 @@ impl Announcer {
                     }
                 }
                 () = self.wait_for_external_change() => {}
-                () = fencing::changed(fencing.as_mut()) => {}
+                () = fencing::wait_for_fence_change(fencing.as_mut()) => {}
                 () = sleep(delay) => {}
             }
         };
@@ -302,11 +302,11 @@ impl Announcer {
             }
             Ok(KeysAtShutdown::Delete) | Err(_) => Arc::default(),
         };
-        self.withdraw(last, v3).await;
+        self.sync_at_shutdown(last, v3).await;
     }
 
     /// Final sync: keeps only these containers' keys, in both the v2 and v3 keyspaces.
-    async fn withdraw(&mut self, last: Registrations, v3: V3Writer) {
+    async fn sync_at_shutdown(&mut self, last: Registrations, v3: V3Writer) {
         v3.update(self, Arc::clone(&last));
         let (result, _) = tokio::join!(
             timeout(SHUTDOWN_TIMEOUT, self.final_reconcile(&last)),
@@ -317,7 +317,7 @@ impl Announcer {
         }
     }
 
-    fn confirm(&self, containers: Registrations, is_synced: bool) {
+    fn report_sync_result(&self, containers: Registrations, is_synced: bool) {
         if let Some(fencing) = &self.fencing {
             let registered = self.known.ours.values().map(|key| key.container.clone());
             fencing.registered.send_replace(Some(registered.collect()));
@@ -365,7 +365,7 @@ impl Announcer {
             let container = std::slice::from_ref(container);
             let plain = self.layouts.contains(&RegistryLayout::Plain);
             let plain = plain.then(|| desired_instances(container, host_settings.prefix, host_settings.advertised));
-            let mut own = own_keys(container, &self.layouts, host_settings);
+            let mut own = single_writer_keys(container, &self.layouts, host_settings);
             if leases {
                 own.extend(instance_documents(container, host_settings));
             }

@@ -16,14 +16,14 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use berth_dns::{AddressTranslator, ServiceAnswer, ServiceNames};
+use berth_dns::{AddressTranslator, ServiceAnswer, ServiceNameResolver};
 use berth_sdk::EtcdClient;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::announce::services_directory;
-use crate::services::{SharedServices, follow};
+use crate::services::{SharedServices, sync_service_cache};
 use answer::{QueryContext, QueryOutcome, answer_query};
 use forwarder::Forwarder;
 use hosts::HostnameCache;
@@ -57,7 +57,7 @@ struct ContainerResolver {
     hosts: Arc<HostnameCache>,
 }
 
-impl ServiceNames for ContainerResolver {
+impl ServiceNameResolver for ContainerResolver {
     fn resolve(&self, question: &[u8], stream: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer {
         let context = QueryContext {
             zone: &self.zone,
@@ -117,12 +117,12 @@ impl DnsListeners {
         let following = match (store, for_containers) {
             (Some(store), false) => LazyCacheSync::on_first_query(store),
             (Some(store), true) => {
-                server.tasks.spawn(follow(store, services.clone()));
-                LazyCacheSync::external()
+                server.tasks.spawn(sync_service_cache(store, services.clone()));
+                LazyCacheSync::synced_externally()
             }
             (None, _) => {
                 services.replace(None);
-                LazyCacheSync::external()
+                LazyCacheSync::synced_externally()
             }
         };
         let hosts = Arc::<HostnameCache>::default();
@@ -159,7 +159,7 @@ impl Drop for DnsServer {
 
 impl DnsServer {
     /// The service name resolver for the engine's containers; `None` if service names are disabled.
-    pub fn names(&self) -> Option<Arc<dyn ServiceNames>> {
+    pub fn name_resolver(&self) -> Option<Arc<dyn ServiceNameResolver>> {
         let names = self.names.clone()?;
         Some(Arc::new(names))
     }

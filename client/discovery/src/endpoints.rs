@@ -88,14 +88,17 @@ impl ServiceEndpoint {
 }
 
 /// Parses the instance documents among these keys.
-pub fn documents<'a>(directory: &str, entries: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<Instance> {
+pub fn parse_instance_documents<'a>(
+    directory: &str,
+    entries: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Vec<Instance> {
     let below = format!("{directory}/{INSTANCES_DIR}/");
     let documents = entries.into_iter().filter(|(key, _)| key.starts_with(&below));
     documents.map(|(_, document)| Instance::new(document)).collect()
 }
 
 /// The endpoints of all services under `directory`, by service name, with their instance IDs filled in.
-pub fn services<'a>(
+pub fn endpoints_by_service<'a>(
     directory: &str,
     entries: impl IntoIterator<Item = (&'a str, &'a str)>,
     owners: &EndpointOwners<'_>,
@@ -252,7 +255,7 @@ mod tests {
             ("/s/v6/53-udp", "[fd00::1]:53"),
             ("/sx/web/80-tcp", "10.0.0.9:80"),
         ];
-        let services = services("/s", entries, &EndpointOwners::default());
+        let services = endpoints_by_service("/s", entries, &EndpointOwners::default());
         let text = |name: &str| {
             let endpoints = services[name].iter().map(|endpoint| endpoint.address.clone());
             endpoints.collect::<Vec<_>>().join(" ")
@@ -276,9 +279,9 @@ mod tests {
                 r#"{"id":"bb","ports":[{"address":"10.0.0.2:80"}]}"#,
             ),
         ];
-        let instances = documents("/s", entries);
+        let instances = parse_instance_documents("/s", entries);
         let owners = EndpointOwners::new(&instances);
-        let endpoints = &services("/s", entries, &owners)["web"];
+        let endpoints = &endpoints_by_service("/s", entries, &owners)["web"];
         let ids: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.id.as_str()).collect();
         assert_eq!(ids, ["aa", "bb"]);
         // The address does not exist on this host.

@@ -20,7 +20,7 @@ use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::sleep;
 
-pub use events::{EventOrGap, ResumableWatch, code, not_found_index};
+pub use events::{EventOrGap, ResumableWatch, not_found_index, store_error_code};
 pub use watches::Watches;
 
 /// Relist after this long without a change, because a member that dies silently does not close its watches.
@@ -168,7 +168,7 @@ impl Follower {
     pub async fn next(&mut self) -> Result<Change, Failures> {
         if let Some(watches) = self.watches.as_ref().filter(|_| !self.needs_relist) {
             let has_changed = tokio::select! {
-                () = watches.changes() => true,
+                () = watches.wait_for_change() => true,
                 () = sleep(RELIST_INTERVAL) => false,
             };
             // Set before the next await so that cancellation does not lose the change.
@@ -184,7 +184,7 @@ impl Follower {
                     self.needs_relist = false;
                     let watches = Watches::new(&self.store, read);
                     let old = self.watches.replace(watches);
-                    let expired = old.map(|old| old.expired()).unwrap_or_default();
+                    let expired = old.map(|old| old.take_expired_keys()).unwrap_or_default();
                     return Ok(Change { files, expired });
                 }
                 Err(failures) if self.watches.is_none() && !failures.may_pass() => return Err(failures),

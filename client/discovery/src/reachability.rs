@@ -26,7 +26,7 @@ pub enum Reachability {
 }
 
 /// Globally unique ID of this process's network namespace, as `BOOT_ID:INODE`; empty if `/proc` is unavailable.
-pub fn own_network() -> &'static str {
+pub fn own_network_namespace_id() -> &'static str {
     static OWN: OnceLock<String> = OnceLock::new();
     OWN.get_or_init(|| {
         let kernel = std::fs::read_to_string(BOOT_ID_PATH).ok();
@@ -39,7 +39,7 @@ pub fn own_network() -> &'static str {
 
 /// The reachability of each of these bridge addresses in network namespace `network`, in input order.
 pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
-    let own = own_network();
+    let own = own_network_namespace_id();
     if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
         return vec![Reachability::Reachable; addresses.len()];
     }
@@ -96,7 +96,10 @@ mod tests {
             assert_eq!(classify_route(route, network, own), wanted, "{route:?} {network}");
         }
         let address = [Ipv4Addr::new(192, 0, 2, 1)];
-        assert_eq!(bridge_reachability(own_network(), &address), [Reachability::Reachable]);
+        assert_eq!(
+            bridge_reachability(own_network_namespace_id(), &address),
+            [Reachability::Reachable]
+        );
         assert_eq!(bridge_reachability("", &address), [Reachability::Reachable]);
         assert_ne!(
             bridge_reachability("b:1", &[Ipv4Addr::LOCALHOST]),

@@ -8,5 +8,5 @@ mod instances;
 
 pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServices};
 pub use claims::{ContainerByAddress, LocalContainers};
-pub use follow::{check_quorum, follow, read_once};
+pub use follow::{check_quorum, read_once, sync_service_cache};
 pub use instances::Instance;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_wire::prometheus::Page;
 
-static DROPPED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+static DROPPED_QUERIES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// Why a DNS query was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ impl QueryDropReason {
     /// Adds to the drop counter for this reason.
     pub fn count(self, queries: u64) {
         if queries > 0 {
-            DROPPED[self as usize].fetch_add(queries, Ordering::Relaxed);
+            DROPPED_QUERIES[self as usize].fetch_add(queries, Ordering::Relaxed);
         }
     }
 }
@@ -30,7 +30,7 @@ pub fn write_dropped_query_metrics(page: &mut Page) {
     let name = "berth_dns_dropped_questions_total";
     let help = "DNS queries dropped because the receive buffer was full or too many were waiting for upstream servers.";
     page.head("counter", name, help);
-    for (reason, count) in ["no_room", "too_many"].into_iter().zip(&DROPPED) {
+    for (reason, count) in ["no_room", "too_many"].into_iter().zip(&DROPPED_QUERIES) {
         page.sample(name, &[("reason", reason)], count.load(Ordering::Relaxed));
     }
 }

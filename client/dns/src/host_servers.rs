@@ -20,7 +20,7 @@ const STUB_RESOLVER_IP: &str = "127.0.0.53";
 #[must_use]
 pub fn resolv_conf(uses_host_network: bool) -> String {
     let text = fs::read_to_string(RESOLV_CONF).unwrap_or_default();
-    if uses_host_network || !is_stub(&text) {
+    if uses_host_network || !lists_only_stub_resolver(&text) {
         return text;
     }
     fs::read_to_string(SYSTEMD_RESOLV_CONF).unwrap_or(text)
@@ -29,24 +29,27 @@ pub fn resolv_conf(uses_host_network: bool) -> String {
 /// The `resolv.conf` for a container with `server` as its only name server.
 #[must_use]
 pub fn resolv_conf_with(server: IpAddr) -> String {
-    format!("nameserver {server}\n{}", lines(&resolv_conf(false), false))
+    format!(
+        "nameserver {server}\n{}",
+        select_resolv_conf_lines(&resolv_conf(false), false)
+    )
 }
 
 /// Replaces the `nameserver` lines of a container's `resolv.conf` with those of `after`, keeping other lines.
 /// Returns `None` unless they currently match `before`.
 #[must_use]
 pub fn replace_name_servers(text: &str, before: &str, after: &str) -> Option<String> {
-    let is_match = lines(text, true) == lines(before, true);
-    is_match.then(|| lines(after, true) + &lines(text, false))
+    let is_match = select_resolv_conf_lines(text, true) == select_resolv_conf_lines(before, true);
+    is_match.then(|| select_resolv_conf_lines(after, true) + &select_resolv_conf_lines(text, false))
 }
 
 /// The `nameserver` lines if `servers` is true, otherwise all other lines.
-fn lines(text: &str, servers: bool) -> String {
-    let lines = text.lines().filter(|line| is_server(line) == servers);
+fn select_resolv_conf_lines(text: &str, servers: bool) -> String {
+    let lines = text.lines().filter(|line| is_nameserver_line(line) == servers);
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-fn is_server(line: &str) -> bool {
+fn is_nameserver_line(line: &str) -> bool {
     line.split_whitespace().next() == Some("nameserver")
 }
 
@@ -89,7 +92,7 @@ impl HostServers {
             return Arc::clone(servers);
         }
         let text = resolv_conf(!self.bypass_stub);
-        let servers = text.lines().filter(|line| is_server(line));
+        let servers = text.lines().filter(|line| is_nameserver_line(line));
         let servers: Arc<[IpAddr]> = servers
             .filter_map(|line| line.split_whitespace().nth(1)?.parse().ok())
             .collect();
@@ -111,7 +114,7 @@ impl HostServers {
     }
 }
 
-fn is_stub(text: &str) -> bool {
+fn lists_only_stub_resolver(text: &str) -> bool {
     let mut servers = text.lines().filter_map(|line| {
         let mut fields = line.split_whitespace();
         (fields.next() == Some("nameserver")).then(|| fields.next())?
@@ -121,16 +124,18 @@ fn is_stub(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{is_stub, replace_name_servers};
+    use super::{lists_only_stub_resolver, replace_name_servers};
 
     #[test]
     fn stub_is_bypassed_only_if_sole_server() {
-        assert!(is_stub(
+        assert!(lists_only_stub_resolver(
             "# made by systemd-resolved\nnameserver 127.0.0.53\noptions edns0 trust-ad\nsearch lan\n"
         ));
-        assert!(!is_stub("nameserver 127.0.0.53\nnameserver 10.0.0.1\n"));
-        assert!(!is_stub("nameserver 10.0.0.1\n"));
-        assert!(!is_stub("#nameserver 127.0.0.53\n"));
+        assert!(!lists_only_stub_resolver(
+            "nameserver 127.0.0.53\nnameserver 10.0.0.1\n"
+        ));
+        assert!(!lists_only_stub_resolver("nameserver 10.0.0.1\n"));
+        assert!(!lists_only_stub_resolver("#nameserver 127.0.0.53\n"));
     }
 
     #[test]

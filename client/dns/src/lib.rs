@@ -15,8 +15,10 @@ pub use dropped::{QueryDropReason, write_dropped_query_metrics};
 pub use forward::forward_query;
 pub use framing::{read_message, write_message};
 pub use host_servers::{HostServers, replace_name_servers, resolv_conf, resolv_conf_with};
-pub use message::{address_of, error_response, local_ptr_nxdomain, max_response_size, response, truncate_forwarded};
-pub use service_names::{AddressTranslator, ServiceAnswer, ServiceNames};
+pub use message::{
+    empty_response, error_response, local_ptr_nxdomain, max_response_size, reverse_lookup_address, truncate_forwarded,
+};
+pub use service_names::{AddressTranslator, ServiceAnswer, ServiceNameResolver};
 pub use truncate::encode_within_limit;
 pub use udp::{
     DropCounter, PacketInfo, UdpPeer, UdpResponder, enlarge_recv_buffer, recv_cmsg_buffer, send_cmsg_buffer, send_from,

@@ -18,7 +18,7 @@ const MAX_MESSAGE_BYTES: usize = 65_535;
 
 /// Creates an empty response to a query.
 #[must_use]
-pub fn response(question: &Message, code: ResponseCode) -> Message {
+pub fn empty_response(question: &Message, code: ResponseCode) -> Message {
     let mut message = Message::response(question.metadata.id, question.metadata.op_code);
     message.metadata.recursion_desired = question.metadata.recursion_desired;
     // Names outside our zones are forwarded upstream.
@@ -37,7 +37,7 @@ pub fn response(question: &Message, code: ResponseCode) -> Message {
 /// Encodes a response with an error code and no records. Returns `None` if the query cannot be parsed.
 #[must_use]
 pub fn error_response(question: &[u8], code: ResponseCode) -> Option<Vec<u8>> {
-    response(&Message::from_vec(question).ok()?, code).to_vec().ok()
+    empty_response(&Message::from_vec(question).ok()?, code).to_vec().ok()
 }
 
 /// Maximum response size in bytes for this query and transport.
@@ -57,7 +57,7 @@ pub(crate) fn max_response_size_raw(question: &[u8], is_tcp: bool) -> usize {
 
 /// The IP address in a reverse lookup query.
 #[must_use]
-pub fn address_of(query: &Query) -> Option<IpAddr> {
+pub fn reverse_lookup_address(query: &Query) -> Option<IpAddr> {
     let network = query.name.parse_arpa_name().ok();
     let network = network.filter(|network| network.prefix_len() == network.max_prefix_len());
     network.map(|network| network.addr())
@@ -71,7 +71,7 @@ pub fn local_ptr_nxdomain(question: &[u8], is_local: impl Fn(IpAddr) -> bool) ->
         return None;
     };
     let is_pointer = query.query_type == RecordType::PTR && query.query_class == DNSClass::IN;
-    address_of(query).filter(|address| is_pointer && is_local(*address))?;
+    reverse_lookup_address(query).filter(|address| is_pointer && is_local(*address))?;
     error_response(question, ResponseCode::NXDomain)
 }
 

@@ -28,7 +28,7 @@ impl Debug for ServiceAnswer {
 }
 
 /// Resolves container DNS queries that the engine cannot, before they are forwarded to the host's name servers.
-pub trait ServiceNames: Debug + Send + Sync {
+pub trait ServiceNameResolver: Debug + Send + Sync {
     /// Resolves an encoded DNS query. Must not block. `is_tcp` lifts the UDP size limit.
     fn resolve(&self, question: &[u8], is_tcp: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer;
 }

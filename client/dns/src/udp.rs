@@ -140,7 +140,7 @@ pub struct DropCounter(AtomicU32);
 
 impl DropCounter {
     /// Datagrams dropped since the last call. The kernel reports drops with the next datagram it queues.
-    pub fn since(&self, message: &RecvMsg<'_, '_, SockaddrStorage>) -> u64 {
+    pub fn dropped_since_last_call(&self, message: &RecvMsg<'_, '_, SockaddrStorage>) -> u64 {
         let reported = message.cmsgs().ok().into_iter().flatten().find_map(|cmsg| {
             if let ControlMessageOwned::RxqOvfl(total) = cmsg {
                 Some(total)
@@ -148,11 +148,11 @@ impl DropCounter {
                 None
             }
         });
-        reported.map_or(0, |total| self.count(total))
+        reported.map_or(0, |total| self.update_total(total))
     }
 
     /// The kernel's counter wraps around, and a slow thread may pass an outdated value.
-    fn count(&self, total: u32) -> u64 {
+    fn update_total(&self, total: u32) -> u64 {
         let is_newer = |before: u32| (1..=u32::MAX / 2).contains(&total.wrapping_sub(before));
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
             is_newer(before).then_some(total)
@@ -198,7 +198,7 @@ impl UdpResponder {
                 address: address.ok_or(io::ErrorKind::InvalidData)?,
                 local_ip: PacketInfo::destination_of(&datagram),
             };
-            Ok((datagram.bytes, peer, self.drops.since(&datagram)))
+            Ok((datagram.bytes, peer, self.drops.dropped_since_last_call(&datagram)))
         };
         self.socket.async_io(Interest::READABLE, recv).await
     }
@@ -285,9 +285,9 @@ mod tests {
     #[test]
     fn drop_counter_handles_wraparound_and_stale_values() {
         let drops = DropCounter::default();
-        let counted = [5, 3, 5, 8].map(|total| drops.count(total));
+        let counted = [5, 3, 5, 8].map(|total| drops.update_total(total));
         assert_eq!(counted, [5, 0, 0, 3]);
         drops.0.store(u32::MAX - 1, Ordering::Relaxed);
-        assert_eq!(drops.count(2), 4);
+        assert_eq!(drops.update_total(2), 4);
     }
 }

@@ -23,8 +23,8 @@ macro_rules! fields {
 
         impl $crate::json::Json for $name {
             fn read(value: &serde_json::Value, _: &[&str]) -> Result<Self, String> {
-                let _object = $crate::json::object(value)?;
-                Ok($name { $($field: $crate::json::field(_object, json_name!($field $json), $names)?,)* })
+                let _object = $crate::json::expect_object(value)?;
+                Ok($name { $($field: $crate::json::read_field(_object, json_name!($field $json), $names)?,)* })
             }
 
             fn write(&self, out: &mut String, _: &[&str]) {

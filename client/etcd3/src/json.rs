@@ -36,12 +36,12 @@ pub fn to_string(message: &impl Json) -> String {
     out
 }
 
-pub(crate) fn object(value: &Value) -> Result<&Map<String, Value>, String> {
+pub(crate) fn expect_object(value: &Value) -> Result<&Map<String, Value>, String> {
     value.as_object().ok_or_else(|| "expected an object".to_owned())
 }
 
 /// Reads a field by its `snake_case` or `camelCase` name.
-pub(crate) fn field<T: Json>(object: &Map<String, Value>, name: &str, names: &[&str]) -> Result<T, String> {
+pub(crate) fn read_field<T: Json>(object: &Map<String, Value>, name: &str, names: &[&str]) -> Result<T, String> {
     let camel = || {
         let mut parts = name.split('_');
         let mut camel = parts.next()?.to_owned();

@@ -111,7 +111,7 @@ operations! { RangeRequest request_range PutRequest request_put DeleteRangeReque
 
 impl TxnRequest {
     /// An unconditional transaction with a single operation.
-    pub fn only(operation: impl Into<RequestOp>) -> TxnRequest {
+    pub fn with_single_operation(operation: impl Into<RequestOp>) -> TxnRequest {
         TxnRequest {
             success: vec![operation.into()],
             ..TxnRequest::default()
@@ -119,21 +119,21 @@ impl TxnRequest {
     }
 
     /// Whether the predicate matches any operation in either branch, including nested transactions.
-    pub fn any(&self, predicate: &mut impl FnMut(Operation<'_>) -> bool) -> bool {
+    pub fn any_operation(&self, predicate: &mut impl FnMut(Operation<'_>) -> bool) -> bool {
         let branches = self.success.iter().chain(&self.failure);
         branches.filter_map(RequestOp::operation).any(|operation| {
-            predicate(operation) || matches!(operation, Operation::Txn(nested) if nested.any(predicate))
+            predicate(operation) || matches!(operation, Operation::Txn(nested) if nested.any_operation(predicate))
         })
     }
 
     /// Whether the transaction contains a put or delete.
-    pub fn writes(&self) -> bool {
-        self.any(&mut |operation| matches!(operation, Operation::Put(_) | Operation::Delete(_)))
+    pub fn has_writes(&self) -> bool {
+        self.any_operation(&mut |operation| matches!(operation, Operation::Put(_) | Operation::Delete(_)))
     }
 
     /// Whether the transaction contains a put, and so may need more storage.
-    pub fn puts(&self) -> bool {
-        self.any(&mut |operation| matches!(operation, Operation::Put(_)))
+    pub fn has_puts(&self) -> bool {
+        self.any_operation(&mut |operation| matches!(operation, Operation::Put(_)))
     }
 }
 

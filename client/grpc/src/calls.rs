@@ -24,11 +24,11 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 const PREFIX_LEN: usize = 5;
 
 /// Characters that must be percent-encoded in the `grpc-message` header.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+const MESSAGE_ENCODE_SET: &AsciiSet = &CONTROLS.add(b'%');
 
-const STATUS: &str = "grpc-status";
-const MESSAGE: &str = "grpc-message";
-const DETAILS: &str = "grpc-status-details-bin";
+const STATUS_HEADER: &str = "grpc-status";
+const MESSAGE_HEADER: &str = "grpc-message";
+const DETAILS_HEADER: &str = "grpc-status-details-bin";
 
 /// Body type of outgoing requests and responses.
 pub type OutBody = UnsyncBoxBody<Bytes, Infallible>;
@@ -80,7 +80,7 @@ impl Status {
 
     /// Whether the status has this code.
     #[must_use]
-    pub fn is(&self, code: Code) -> bool {
+    pub fn has_code(&self, code: Code) -> bool {
         self.0.code == code as i32
     }
 
@@ -98,8 +98,13 @@ impl Status {
 
     /// Parses the status from response trailers; `Ok` if the call succeeded.
     fn from_headers(headers: &HeaderMap) -> Result<(), Self> {
-        let code = headers.get(STATUS).and_then(|code| code.to_str().ok()?.parse().ok());
-        let message = headers.get(MESSAGE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let code = headers
+            .get(STATUS_HEADER)
+            .and_then(|code| code.to_str().ok()?.parse().ok());
+        let message = headers
+            .get(MESSAGE_HEADER)
+            .map(HeaderValue::as_bytes)
+            .unwrap_or_default();
         match code {
             Some(0) => Ok(()),
             Some(code) => Err(Self(RpcStatus {
@@ -115,15 +120,15 @@ impl Status {
     }
 
     fn write(&self, headers: &mut HeaderMap) {
-        headers.insert(STATUS, HeaderValue::from(self.0.code));
-        let message = utf8_percent_encode(&self.0.message, ESCAPED).to_string();
+        headers.insert(STATUS_HEADER, HeaderValue::from(self.0.code));
+        let message = utf8_percent_encode(&self.0.message, MESSAGE_ENCODE_SET).to_string();
         if let Ok(message) = HeaderValue::try_from(message) {
-            headers.insert(MESSAGE, message);
+            headers.insert(MESSAGE_HEADER, message);
         }
         if !self.0.details.is_empty()
             && let Ok(details) = HeaderValue::try_from(BASE64_STANDARD_NO_PAD.encode(self.0.encode_to_vec()))
         {
-            headers.insert(DETAILS, details);
+            headers.insert(DETAILS_HEADER, details);
         }
     }
 }
@@ -175,7 +180,7 @@ pub fn framed(message: &impl Message) -> Bytes {
 /// Writes the call's status to the trailers, or to the headers of a trailers-only response.
 pub fn write_status(result: Result<(), Status>, headers: &mut HeaderMap) {
     match result {
-        Ok(()) => drop(headers.insert(STATUS, HeaderValue::from_static("0"))),
+        Ok(()) => drop(headers.insert(STATUS_HEADER, HeaderValue::from_static("0"))),
         Err(status) => status.write(headers),
     }
 }
@@ -208,7 +213,7 @@ where
     /// If the message cannot be decoded or the connection fails.
     pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
-            if let Some(message) = self.take()? {
+            if let Some(message) = self.take_buffered_message()? {
                 let message = M::decode(message);
                 return Ok(Some(message.map_err(|error| {
                     Status::new(Code::InvalidArgument, format!("a message cannot be read: {error}"))
@@ -271,7 +276,7 @@ where
         Status::from_headers(self.trailers.as_ref().unwrap_or(&HeaderMap::new()))
     }
 
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+    fn take_buffered_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((is_compressed, length)) = self.peek_prefix() else {
             return Ok(None);
         };
@@ -304,7 +309,7 @@ where
 /// # Errors
 /// If the headers contain an error status.
 pub fn check_header_status(headers: &HeaderMap) -> Result<(), Status> {
-    if headers.contains_key(STATUS) {
+    if headers.contains_key(STATUS_HEADER) {
         Status::from_headers(headers)
     } else {
         Ok(())
@@ -398,6 +403,6 @@ mod tests {
         assert!(check_header_status(&HeaderMap::new()).is_ok());
         let mut truncated = MessageReader::new(Full::new(Bytes::new()));
         assert_eq!(truncated.next::<StatusRequest>().await, Ok(None));
-        assert!(truncated.final_status().unwrap_err().is(Code::Unavailable));
+        assert!(truncated.final_status().unwrap_err().has_code(Code::Unavailable));
     }
 }

@@ -34,22 +34,22 @@ impl Message {
     }
 
     /// Appends the protocol-specific fixed header that follows `nlmsghdr`.
-    pub fn fixed(mut self, bytes: &[u8]) -> Self {
+    pub fn fixed_header(mut self, bytes: &[u8]) -> Self {
         self.put(bytes);
         self
     }
 
     /// Appends an attribute.
     pub fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
-        let start = self.open(kind);
+        let start = self.start_attribute(kind);
         // The kernel checks the exact length: the padding that `put` adds is not part of it.
-        self.close(start, start + ATTRIBUTE_HEADER_LEN + payload.len());
+        self.set_attribute_length(start, start + ATTRIBUTE_HEADER_LEN + payload.len());
         self.put(payload);
         self
     }
 
     /// Appends a NUL-terminated string attribute.
-    pub fn text(self, kind: u16, text: &str) -> Self {
+    pub fn string_attribute(self, kind: u16, text: &str) -> Self {
         let mut payload = Vec::with_capacity(text.len() + 1);
         payload.extend_from_slice(text.as_bytes());
         payload.push(0);
@@ -58,9 +58,9 @@ impl Message {
 
     /// Appends a nested attribute whose contents `fill` writes.
     pub fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
-        let start = self.open(kind | NESTED);
+        let start = self.start_attribute(kind | NESTED);
         let mut filled = fill(self);
-        filled.close(start, filled.bytes.len());
+        filled.set_attribute_length(start, filled.bytes.len());
         filled
     }
 
@@ -80,14 +80,14 @@ impl Message {
     }
 
     /// Starts an attribute whose length is not known yet.
-    fn open(&mut self, kind: u16) -> usize {
+    fn start_attribute(&mut self, kind: u16) -> usize {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&0_u16.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
         start
     }
 
-    fn close(&mut self, start: usize, end: usize) {
+    fn set_attribute_length(&mut self, start: usize, end: usize) {
         let length = u16::try_from(end - start).expect("attributes are smaller than 64 KiB");
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
@@ -136,7 +136,7 @@ pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
 }
 
 /// Reads a NUL-terminated string.
-pub fn text(payload: &[u8]) -> String {
+pub fn read_string(payload: &[u8]) -> String {
     let end = payload.iter().position(|byte| *byte == 0).unwrap_or(payload.len());
     String::from_utf8_lossy(&payload[..end]).into_owned()
 }
@@ -156,20 +156,20 @@ const REQUEST: u16 = 1;
 
 #[cfg(test)]
 mod tests {
-    use super::{HEADER_LEN, Message, attribute, attributes, messages, text};
+    use super::{HEADER_LEN, Message, attribute, attributes, messages, read_string};
 
     #[test]
     fn message_round_trips() {
         let message = Message::new(16, 4)
-            .fixed(&[1, 2, 3])
-            .text(3, "eth0")
-            .nested(18, |inner| inner.attribute(1, &[9]).text(2, "veth"))
+            .fixed_header(&[1, 2, 3])
+            .string_attribute(3, "eth0")
+            .nested(18, |inner| inner.attribute(1, &[9]).string_attribute(2, "veth"))
             .finish(7, 2);
         let read: Vec<_> = messages(&message).collect();
         assert_eq!(read.len(), 1);
         assert_eq!((read[0].kind, read[0].flags, read[0].sequence), (16, 7, 7));
         let body = &read[0].payload[4..];
-        assert_eq!(text(attribute(body, 3).unwrap()), "eth0");
+        assert_eq!(read_string(attribute(body, 3).unwrap()), "eth0");
         let inner = attribute(body, 18).unwrap();
         assert_eq!(
             attributes(inner).collect::<Vec<_>>(),
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn invalid_lengths_stop_parsing() {
-        let message = Message::new(16, 0).text(3, "eth0").finish(1, 0);
+        let message = Message::new(16, 0).string_attribute(3, "eth0").finish(1, 0);
         for length in [0_u32, 1, 15, 17, 4096, u32::MAX] {
             let mut bad = message.clone();
             bad[0..4].copy_from_slice(&length.to_ne_bytes());

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::message::{Message, attribute, read_u32, text};
+use crate::message::{Message, attribute, read_string, read_u32};
 use crate::socket::{Family, Reply, Socket};
 
 /// Message type of a route description.
@@ -48,7 +48,7 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
         let mut fixed = [0; 12];
         (fixed[0], fixed[1]) = (AF_INET, 32);
         fixed[8..12].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
-        let request = Message::new(RTM_GETROUTE, 0).fixed(&fixed);
+        let request = Message::new(RTM_GETROUTE, 0).fixed_header(&fixed);
         match socket.get(request.attribute(RTA_DST, &address.octets())) {
             Ok(replies) => {
                 let found = replies.iter().find_map(parse_route);
@@ -74,13 +74,13 @@ fn is_unroutable(error: &std::io::Error) -> bool {
 fn is_bridge(socket: &mut Socket, interface: u32) -> std::io::Result<bool> {
     let mut fixed = [0; 16];
     fixed[4..8].copy_from_slice(&interface.to_ne_bytes());
-    let replies = match socket.get(Message::new(RTM_GETLINK, 0).fixed(&fixed)) {
+    let replies = match socket.get(Message::new(RTM_GETLINK, 0).fixed_header(&fixed)) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(false),
         replies => replies?,
     };
     let kind = replies.iter().find_map(|reply| {
         let info = attribute(reply.payload.get(fixed.len()..)?, IFLA_LINKINFO)?;
-        attribute(info, IFLA_INFO_KIND).map(text)
+        attribute(info, IFLA_INFO_KIND).map(read_string)
     });
     Ok(kind.is_some_and(|kind| kind == "bridge"))
 }

@@ -19,7 +19,7 @@ use crate::message::{HEADER_LEN, Message, messages, read_u32};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kernel sends dumps in chunks of at most 32 KiB.
-const RECEIVE_BUFFER: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How long to retry a dump that concurrent changes interrupt. Under heavy container churn, most dumps of a
 /// large table are interrupted.
@@ -29,7 +29,7 @@ const DUMP_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const DUMP_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Socket receive buffer size. The kernel charges about 1 KiB per response.
-const SOCKET_BUFFER: usize = 1024 * 1024;
+const SOCKET_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Largest message that is safe with the default send buffer, allowing for kernel overhead.
 const DEFAULT_MAX_SEND_BYTES: usize = 64 * 1024;
@@ -76,11 +76,11 @@ impl Socket {
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
         // The kernel caps this silently; what it grants is enough for batches as small as ours.
-        sockopt::set_socket_recv_buffer_size(&fd, SOCKET_BUFFER)?;
+        sockopt::set_socket_recv_buffer_size(&fd, SOCKET_BUFFER_BYTES)?;
         Ok(Self {
             fd,
             sequence: 0,
-            buffer: vec![0; RECEIVE_BUFFER],
+            buffer: vec![0; READ_BUFFER_BYTES],
         })
     }
 
@@ -96,12 +96,12 @@ impl Socket {
 
     /// Sends several requests in one write. The kernel processes all of them even if one fails. Returns the
     /// first error and the index of its request.
-    pub fn requests(&mut self, requests: Vec<Message>) -> Result<(), (usize, io::Error)> {
+    pub fn send_requests(&mut self, requests: Vec<Message>) -> Result<(), (usize, io::Error)> {
         let count = requests.len();
         let first = self.sequence.wrapping_add(1);
         let mut bytes = Vec::new();
         for request in requests {
-            bytes.extend_from_slice(&request.finish(self.next(), NLM_F_ACK));
+            bytes.extend_from_slice(&request.finish(self.next_sequence(), NLM_F_ACK));
         }
         self.send(&bytes).map_err(|error| (0, error))?;
         let mut failed: Option<(usize, io::Error)> = None;
@@ -142,14 +142,14 @@ impl Socket {
     pub fn batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
-        let mut bytes = begin.finish(self.next(), 0);
+        let mut bytes = begin.finish(self.next_sequence(), 0);
         for (index, request) in (1..).zip(requests) {
             // Request an ACK only for the last message: errors are always reported, and thousands of ACKs
             // would overflow the buffer.
             let flags = if index == count { NLM_F_ACK } else { 0 };
-            bytes.extend_from_slice(&request.finish(self.next(), flags));
+            bytes.extend_from_slice(&request.finish(self.next_sequence(), flags));
         }
-        bytes.extend_from_slice(&end.finish(self.next(), 0));
+        bytes.extend_from_slice(&end.finish(self.next_sequence(), 0));
         self.send(&bytes)?;
         loop {
             for (sequence, outcome) in self.acknowledgements()? {
@@ -166,7 +166,7 @@ impl Socket {
     }
 
     fn round_trip(&mut self, message: Message, flags: u16) -> io::Result<Vec<Reply>> {
-        let sequence = self.next();
+        let sequence = self.next_sequence();
         self.send(&message.finish(sequence, flags))?;
         let mut replies = Vec::new();
         let mut interrupted = false;
@@ -176,7 +176,7 @@ impl Socket {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
                     NLMSG_ERROR | NLMSG_DONE => {
-                        outcome(message.payload)?;
+                        parse_ack(message.payload)?;
                         return if interrupted {
                             Err(io::Error::from_raw_os_error(libc::EINTR))
                         } else {
@@ -196,7 +196,7 @@ impl Socket {
         let length = self.receive()?;
         Ok(messages(&self.buffer[..length])
             .filter(|message| message.kind == NLMSG_ERROR)
-            .map(|message| (message.sequence, outcome(message.payload)))
+            .map(|message| (message.sequence, parse_ack(message.payload)))
             .collect())
     }
 
@@ -206,7 +206,7 @@ impl Socket {
         while matches!(recv(fd, &mut buffer[..], RecvFlags::DONTWAIT), Ok((length, _)) if length > 0) {}
     }
 
-    fn next(&mut self) -> u32 {
+    fn next_sequence(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
@@ -247,15 +247,15 @@ pub struct InterfaceMonitor(Socket);
 impl InterfaceMonitor {
     /// Subscribes to link and address changes.
     pub fn subscribe() -> io::Result<Self> {
-        Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR)
+        Self::subscribe_to_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR)
     }
 
     /// Subscribes to link, address and route changes.
     pub fn subscribe_with_routes() -> io::Result<Self> {
-        Self::of_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE)
+        Self::subscribe_to_groups(RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE)
     }
 
-    fn of_groups(groups: u32) -> io::Result<Self> {
+    fn subscribe_to_groups(groups: u32) -> io::Result<Self> {
         let socket = Socket::open(Family::Route)?;
         bind(&socket.fd, &SocketAddrNetlink::new(0, groups))?;
         Ok(Self(socket))
@@ -285,7 +285,7 @@ impl InterfaceMonitor {
 }
 
 /// An `NLMSG_ERROR` payload starts with a negative errno, or zero for success.
-fn outcome(payload: &[u8]) -> io::Result<()> {
+fn parse_ack(payload: &[u8]) -> io::Result<()> {
     let code = read_u32(payload, 0).unwrap_or_default().cast_signed();
     if code == 0 {
         Ok(())

@@ -45,7 +45,7 @@ impl LastActivity {
         self.at.store(now, Ordering::Relaxed);
     }
 
-    fn at(&self) -> u64 {
+    fn timestamp_micros(&self) -> u64 {
         self.at.load(Ordering::Relaxed)
     }
 }
@@ -82,7 +82,7 @@ impl Clients {
     }
 
     pub(crate) fn insert(&mut self, peer: UdpPeer, client: Client) {
-        let at = client.last_activity.at();
+        let at = client.last_activity.timestamp_micros();
         self.order.insert((at, peer));
         self.sessions.insert(peer, (at, client));
     }
@@ -100,7 +100,7 @@ impl Clients {
         loop {
             let (indexed_at, oldest) = *self.order.first()?;
             let client = self.remove(oldest)?;
-            if client.last_activity.at() > indexed_at {
+            if client.last_activity.timestamp_micros() > indexed_at {
                 // The client has been active since it was indexed, so reinsert it with the new time.
                 self.insert(oldest, client);
                 continue;

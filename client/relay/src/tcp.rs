@@ -15,8 +15,8 @@ use crate::back_off;
 use crate::slots::SlotPool;
 
 /// Read buffer sizes in bytes. A connection that fills the small buffer uses the large one until traffic drops.
-const BUFFER: usize = 8 * 1024;
-const LARGE_BUFFER: usize = 256 * 1024;
+const SMALL_BUFFER_BYTES: usize = 8 * 1024;
+const LARGE_BUFFER_BYTES: usize = 256 * 1024;
 
 /// Timeout for connecting to the container, after which the client connection is closed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ pub async fn relay_bidirectional(
 /// Copies one direction until EOF, then shuts down the writer. A broken pipe is not an error: the receiver
 /// may have sent an error response, which the other direction must still deliver.
 async fn copy_one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut on_copied: impl FnMut(u64)) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(BUFFER);
+    let mut buffer = Vec::with_capacity(SMALL_BUFFER_BYTES);
     loop {
         let length = from.read_buf(&mut buffer).await?;
         if length == 0 {
@@ -113,10 +113,10 @@ async fn copy_one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut on_copi
             written => written?,
         }
         on_copied(length as u64);
-        if length >= BUFFER && buffer.capacity() < LARGE_BUFFER {
-            buffer = Vec::with_capacity(LARGE_BUFFER);
-        } else if length < BUFFER && buffer.capacity() >= LARGE_BUFFER {
-            buffer = Vec::with_capacity(BUFFER);
+        if length >= SMALL_BUFFER_BYTES && buffer.capacity() < LARGE_BUFFER_BYTES {
+            buffer = Vec::with_capacity(LARGE_BUFFER_BYTES);
+        } else if length < SMALL_BUFFER_BYTES && buffer.capacity() >= LARGE_BUFFER_BYTES {
+            buffer = Vec::with_capacity(SMALL_BUFFER_BYTES);
         }
         buffer.clear();
     }

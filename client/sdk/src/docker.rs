@@ -40,7 +40,7 @@ use crate::tls::ClientTls;
 use crate::transport::{Answer, Call, Transport};
 
 /// Path prefix for the Docker API version that this client uses.
-const API: &str = "/v1.44";
+const API_PREFIX: &str = "/v1.44";
 
 /// Timeout for a ping. A running engine responds immediately.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,9 +153,12 @@ impl EngineClient {
     /// Connection or API errors; 404 if the image does not exist, 409 if the name is in use.
     pub async fn create(&self, name: Option<&str>, request: &CreateRequest) -> Result<CreateResponse, SdkError> {
         let mut query = Query::new();
-        query.optional("name", name);
+        query.add_optional("name", name);
         let body = to_json(request)?;
-        let call = Call::new(Method::POST, query.append_to(&format!("{API}/containers/create")));
+        let call = Call::new(
+            Method::POST,
+            query.append_to(&format!("{API_PREFIX}/containers/create")),
+        );
         self.request_json(call.body("application/json", body)).await
     }
 
@@ -181,8 +184,8 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn stop_by(&self, container: &str, signal: Option<&str>, grace: Option<i64>) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.optional("signal", signal);
-        query.optional("t", grace);
+        query.add_optional("signal", signal);
+        query.add_optional("t", grace);
         self.container_action(container, "/stop", &query).await
     }
 
@@ -200,8 +203,8 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn restart_by(&self, container: &str, signal: Option<&str>, grace: Option<i64>) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.optional("signal", signal);
-        query.optional("t", grace);
+        query.add_optional("signal", signal);
+        query.add_optional("t", grace);
         self.container_action(container, "/restart", &query).await
     }
 
@@ -211,7 +214,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn kill(&self, container: &str, signal: Option<&str>) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.optional("signal", signal);
+        query.add_optional("signal", signal);
         self.container_action(container, "/kill", &query).await
     }
 
@@ -221,9 +224,9 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn remove(&self, container: &str, force: bool, volumes: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.flag("force", force);
-        query.flag("v", volumes);
-        let path = query.append_to(&format!("{API}/containers/{}", escape(container)));
+        query.add_flag("force", force);
+        query.add_flag("v", volumes);
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}", escape(container)));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -234,9 +237,9 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn list(&self, options: &ListOptions) -> Result<Vec<ContainerSummary>, SdkError> {
         let mut query = Query::new();
-        query.flag("all", options.all);
-        query.optional("limit", options.limit);
-        query.optional("filters", filters(&options.filters)?);
+        query.add_flag("all", options.all);
+        query.add_optional("limit", options.limit);
+        query.add_optional("filters", encode_filters(&options.filters)?);
         self.get("/containers/json", &query).await
     }
 
@@ -255,15 +258,15 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn logs(&self, container: &str, options: &LogsOptions) -> Result<FrameStream, SdkError> {
         let mut query = Query::new();
-        query.flag("stdout", options.stdout);
-        query.flag("stderr", options.stderr);
-        query.flag("follow", options.follow);
-        query.flag("timestamps", options.timestamps);
-        query.flag("details", options.details);
-        query.optional("tail", options.tail);
-        query.optional("since", options.since.as_deref());
-        query.optional("until", options.until.as_deref());
-        let path = query.append_to(&format!("{API}/containers/{}/logs", escape(container)));
+        query.add_flag("stdout", options.stdout);
+        query.add_flag("stderr", options.stderr);
+        query.add_flag("follow", options.follow);
+        query.add_flag("timestamps", options.timestamps);
+        query.add_flag("details", options.details);
+        query.add_optional("tail", options.tail);
+        query.add_optional("since", options.since.as_deref());
+        query.add_optional("until", options.until.as_deref());
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/logs", escape(container)));
         let response = self.stream(Call::new(Method::GET, path)).await?;
         Ok(FrameStream::new(response))
     }
@@ -279,12 +282,12 @@ impl EngineClient {
         keys: Option<&str>,
     ) -> Result<Attached, SdkError> {
         let mut query = Query::new();
-        query.flag("stream", true);
-        query.flag("stdin", streams.stdin);
-        query.flag("stdout", streams.stdout);
-        query.flag("stderr", streams.stderr);
-        query.optional("detachKeys", keys);
-        let path = query.append_to(&format!("{API}/containers/{}/attach", escape(container)));
+        query.add_flag("stream", true);
+        query.add_flag("stdin", streams.stdin);
+        query.add_flag("stdout", streams.stdout);
+        query.add_flag("stderr", streams.stderr);
+        query.add_optional("detachKeys", keys);
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/attach", escape(container)));
         self.upgrade(Call::new(Method::POST, path)).await
     }
 
@@ -297,12 +300,12 @@ impl EngineClient {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let reply = self.transport.collect(response).await?;
             check_status(&self.transport, &reply)?;
-            return Err(self.transport.unexpected(&reply));
+            return Err(self.transport.unexpected_response_error(&reply));
         }
         let upgraded = hyper::upgrade::on(response).await;
         upgraded
             .map(Attached::new)
-            .map_err(|error| self.transport.broken(error))
+            .map_err(|error| self.transport.broken_connection_error(error))
     }
 
     /// Starts waiting for a container. Returns once the engine has registered the wait.
@@ -311,7 +314,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn wait(&self, container: &str, condition: WaitCondition) -> Result<PendingExit, SdkError> {
         let mut query = Query::new();
-        query.pair(
+        query.add_param(
             "condition",
             match condition {
                 WaitCondition::NotRunning => "not-running",
@@ -319,7 +322,7 @@ impl EngineClient {
                 WaitCondition::Removed => "removed",
             },
         );
-        let path = query.append_to(&format!("{API}/containers/{}/wait", escape(container)));
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/wait", escape(container)));
         let response = self.stream(Call::new(Method::POST, path)).await?;
         Ok(PendingExit {
             transport: self.transport.clone(),
@@ -345,10 +348,10 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn events_of(&self, options: &EventsOptions) -> Result<LineStream, SdkError> {
         let mut query = Query::new();
-        query.optional("filters", filters(&options.filters)?);
-        query.optional("since", options.since.as_deref());
-        query.optional("until", options.until.as_deref());
-        let path = query.append_to(&format!("{API}/events"));
+        query.add_optional("filters", encode_filters(&options.filters)?);
+        query.add_optional("since", options.since.as_deref());
+        query.add_optional("until", options.until.as_deref());
+        let path = query.append_to(&format!("{API_PREFIX}/events"));
         self.stream(Call::new(Method::GET, path)).await.map(LineStream::new)
     }
 
@@ -394,7 +397,7 @@ impl EngineClient {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, query: &Query) -> Result<T, SdkError> {
-        self.request_json(Call::new(Method::GET, query.append_to(&format!("{API}{path}"))))
+        self.request_json(Call::new(Method::GET, query.append_to(&format!("{API_PREFIX}{path}"))))
             .await
     }
 
@@ -405,7 +408,7 @@ impl EngineClient {
     }
 
     async fn container_action(&self, container: &str, verb: &str, query: &Query) -> Result<(), SdkError> {
-        let path = query.append_to(&format!("{API}/containers/{}{verb}", escape(container)));
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}{verb}", escape(container)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -417,7 +420,7 @@ impl EngineClient {
         }
         let reply = self.transport.collect(response).await?;
         check_status(&self.transport, &reply)?;
-        Err(self.transport.unexpected(&reply))
+        Err(self.transport.unexpected_response_error(&reply))
     }
 }
 
@@ -452,7 +455,7 @@ fn check_status(transport: &Transport, reply: &Answer) -> Result<(), SdkError> {
         .map(|body| body.message)
         .unwrap_or_else(|_| reply.text().trim().to_owned());
     if message.is_empty() {
-        return Err(transport.unexpected(reply));
+        return Err(transport.unexpected_response_error(reply));
     }
     Err(SdkError::Engine {
         status: reply.status.as_u16(),
@@ -461,7 +464,7 @@ fn check_status(transport: &Transport, reply: &Answer) -> Result<(), SdkError> {
 }
 
 fn parse_json<T: DeserializeOwned>(transport: &Transport, reply: &Answer) -> Result<T, SdkError> {
-    serde_json::from_slice(&reply.body).map_err(|_| transport.unexpected(reply))
+    serde_json::from_slice(&reply.body).map_err(|_| transport.unexpected_response_error(reply))
 }
 
 fn to_json(document: &impl Serialize) -> Result<String, SdkError> {
@@ -472,7 +475,7 @@ fn to_json(document: &impl Serialize) -> Result<String, SdkError> {
 }
 
 /// Encodes filters as `{key: [values]}`, the format that all daemon versions accept.
-fn filters(wanted: &[(String, String)]) -> Result<Option<String>, SdkError> {
+fn encode_filters(wanted: &[(String, String)]) -> Result<Option<String>, SdkError> {
     let mut map = std::collections::BTreeMap::<&str, Vec<&str>>::new();
     for (key, value) in wanted {
         map.entry(key).or_default().push(value);

@@ -260,10 +260,10 @@ impl EtcdClient {
     /// If the store rejects the request or no member responds.
     pub async fn get(&self, key: &str, options: GetOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
-        query.flag("quorum", options.quorum);
-        query.flag("recursive", options.recursive);
-        query.flag("sorted", true);
-        self.keys(Method::GET, key, &query, None).await
+        query.add_flag("quorum", options.quorum);
+        query.add_flag("recursive", options.recursive);
+        query.add_flag("sorted", true);
+        self.keys_request(Method::GET, key, &query, None).await
     }
 
     /// Writes a key.
@@ -274,17 +274,17 @@ impl EtcdClient {
     /// connections.
     pub async fn set(&self, key: &str, value: &str, options: &SetOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
-        query.flag("dir", options.dir);
-        query.optional("prevExist", options.prev_exist);
-        query.optional("prevIndex", options.prev_index);
-        query.optional("prevValue", options.prev_value.as_deref());
+        query.add_flag("dir", options.dir);
+        query.add_optional("prevExist", options.prev_exist);
+        query.add_optional("prevIndex", options.prev_index);
+        query.add_optional("prevValue", options.prev_value.as_deref());
         let mut form = Query::new();
-        form.flag("refresh", options.refresh);
-        form.optional("ttl", options.ttl);
+        form.add_flag("refresh", options.refresh);
+        form.add_optional("ttl", options.ttl);
         if !options.refresh && !options.dir {
-            form.pair("value", value);
+            form.add_param("value", value);
         }
-        self.keys(Method::PUT, key, &query, Some(form)).await
+        self.keys_request(Method::PUT, key, &query, Some(form)).await
     }
 
     /// Deletes a key or a directory.
@@ -293,11 +293,11 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::set`].
     pub async fn delete(&self, key: &str, options: &DeleteOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
-        query.flag("dir", options.dir);
-        query.optional("prevIndex", options.prev_index);
-        query.optional("prevValue", options.prev_value.as_deref());
-        query.flag("recursive", options.recursive);
-        self.keys(Method::DELETE, key, &query, None).await
+        query.add_flag("dir", options.dir);
+        query.add_optional("prevIndex", options.prev_index);
+        query.add_optional("prevValue", options.prev_value.as_deref());
+        query.add_flag("recursive", options.recursive);
+        self.keys_request(Method::DELETE, key, &query, None).await
     }
 
     /// Waits for the next event on a key. To continue, watch from the event's `modifiedIndex` plus one.
@@ -306,12 +306,12 @@ impl EtcdClient {
     /// Same errors as [`EtcdClient::get`]; etcd error 401 if the index is no longer in the event history.
     pub async fn watch(&self, key: &str, options: WatchOptions) -> Result<KeyAnswer, SdkError> {
         let mut query = Query::new();
-        query.flag("recursive", options.recursive);
-        query.flag("wait", true);
-        query.optional("waitIndex", options.wait_index);
+        query.add_flag("recursive", options.recursive);
+        query.add_flag("wait", true);
+        query.add_optional("waitIndex", options.wait_index);
         loop {
             let reply = self
-                .exchange(&Method::GET, &path("/v2/keys", key, &query), None)
+                .exchange(&Method::GET, &build_url_path("/v2/keys", key, &query), None)
                 .await?;
             // An empty response means that the server closed the long poll without an event, so retry.
             if !(reply.status.is_success() && reply.body.is_empty()) {
@@ -326,7 +326,7 @@ impl EtcdClient {
     /// If no member responds.
     pub async fn version(&self) -> Result<Version, SdkError> {
         let reply = self.exchange(&Method::GET, "/version", None).await?;
-        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply))
+        serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_response_error(&reply))
     }
 
     /// Sends a raw request: `path` includes the query, and `form` is the body. Returns the response
@@ -338,8 +338,14 @@ impl EtcdClient {
         self.exchange(&method, path, form).await
     }
 
-    async fn keys(&self, method: Method, key: &str, query: &Query, form: Option<Query>) -> Result<KeyAnswer, SdkError> {
-        let path = path("/v2/keys", key, query);
+    async fn keys_request(
+        &self,
+        method: Method,
+        key: &str,
+        query: &Query,
+        form: Option<Query>,
+    ) -> Result<KeyAnswer, SdkError> {
+        let path = build_url_path("/v2/keys", key, query);
         let reply = self.exchange(&method, &path, form.map(|form| form.text)).await?;
         self.parse_key_response(&reply)
     }
@@ -348,7 +354,7 @@ impl EtcdClient {
         if !reply.status.is_success() {
             return Err(self.parse_error(reply));
         }
-        let event: Event = serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(reply))?;
+        let event: Event = serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_response_error(reply))?;
         let index = reply.headers.get("x-etcd-index");
         let index = index.and_then(|value| value.to_str().ok()?.parse().ok());
         Ok(KeyAnswer {
@@ -368,13 +374,14 @@ impl EtcdClient {
                 cause: error.cause,
                 index: error.index,
             },
-            Err(_) => self.unexpected(reply),
+            Err(_) => self.unexpected_response_error(reply),
         }
     }
 
     /// Builds the error for a response that is not valid for the API.
-    fn unexpected(&self, reply: &Answer) -> SdkError {
-        self.member(self.preferred.load(Ordering::Relaxed)).unexpected(reply)
+    fn unexpected_response_error(&self, reply: &Answer) -> SdkError {
+        self.member(self.preferred.load(Ordering::Relaxed))
+            .unexpected_response_error(reply)
     }
 
     fn member(&self, at: usize) -> &Transport {
@@ -402,7 +409,9 @@ impl EtcdClient {
             let member = self.member(at);
             let has_next = at + 1 < first + self.members.len();
             let error = match member.send(self.build_call(member, outgoing)).await {
-                Ok(reply) if read && no_leader(reply.status) && has_next => member.unexpected(&reply),
+                Ok(reply) if read && is_unavailable_status(reply.status) && has_next => {
+                    member.unexpected_response_error(&reply)
+                }
                 Ok(reply) => {
                     self.preferred.store(at % self.members.len(), Ordering::Relaxed);
                     return Ok(reply);
@@ -420,7 +429,7 @@ impl EtcdClient {
                     let next = (at + 1) % self.members.len();
                     self.preferred.store(next, Ordering::Relaxed);
                 }
-                return Err(failures.stopped());
+                return Err(failures.mark_failover_stopped());
             }
         }
         Err(failures)
@@ -449,7 +458,7 @@ impl EtcdClient {
 }
 
 /// Whether the status means that the member is up but cannot serve, so another should be tried.
-fn no_leader(status: StatusCode) -> bool {
+fn is_unavailable_status(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE
@@ -459,7 +468,7 @@ fn no_leader(status: StatusCode) -> bool {
 /// The percent-encoded URL path of a key or other name under `prefix`.
 #[must_use]
 pub fn key_path(prefix: &str, key: &str) -> String {
-    path(prefix, key, &Query::new())
+    build_url_path(prefix, key, &Query::new())
 }
 
 /// URL-encodes name-value pairs as a query string or form body.
@@ -467,12 +476,12 @@ pub fn key_path(prefix: &str, key: &str) -> String {
 pub fn query_of(pairs: &[(&str, &str)]) -> String {
     let mut query = Query::new();
     for (name, value) in pairs {
-        query.pair(name, value);
+        query.add_param(name, value);
     }
     query.text
 }
 
-fn path(prefix: &str, key: &str, query: &Query) -> String {
+fn build_url_path(prefix: &str, key: &str, query: &Query) -> String {
     let key = key.trim_matches('/');
     let mut path = prefix.to_owned();
     if !key.is_empty() {
@@ -499,7 +508,7 @@ impl Query {
         Self::default()
     }
 
-    pub(crate) fn pair(&mut self, name: &str, value: &str) {
+    pub(crate) fn add_param(&mut self, name: &str, value: &str) {
         if !self.text.is_empty() {
             self.text.push('&');
         }
@@ -509,15 +518,15 @@ impl Query {
     }
 
     /// Adds the flag only if true, since the APIs default to false.
-    pub(crate) fn flag(&mut self, name: &str, value: bool) {
+    pub(crate) fn add_flag(&mut self, name: &str, value: bool) {
         if value {
-            self.pair(name, "true");
+            self.add_param(name, "true");
         }
     }
 
-    pub(crate) fn optional(&mut self, name: &str, value: Option<impl ToString>) {
+    pub(crate) fn add_optional(&mut self, name: &str, value: Option<impl ToString>) {
         if let Some(value) = value {
-            self.pair(name, &value.to_string());
+            self.add_param(name, &value.to_string());
         }
     }
 
@@ -538,16 +547,16 @@ mod tests {
     #[test]
     fn paths_and_queries_are_escaped() {
         let mut query = Query::new();
-        query.pair("prevValue", "a b&c=d/é");
-        query.flag("dir", false);
-        query.flag("wait", true);
-        query.optional("ttl", Some(5));
-        query.optional("prevIndex", None::<u64>);
+        query.add_param("prevValue", "a b&c=d/é");
+        query.add_flag("dir", false);
+        query.add_flag("wait", true);
+        query.add_optional("ttl", Some(5));
+        query.add_optional("prevIndex", None::<u64>);
         assert_eq!(
-            path("/v2/keys", "/a b/c?d/%/é", &query),
+            build_url_path("/v2/keys", "/a b/c?d/%/é", &query),
             "/v2/keys/a%20b/c%3Fd/%25/%C3%A9?prevValue=a%20b%26c%3Dd%2F%C3%A9&wait=true&ttl=5"
         );
-        assert_eq!(path("/v2/keys", "/", &Query::new()), "/v2/keys/");
-        assert_eq!(path("/v2/keys", "a/", &Query::new()), "/v2/keys/a");
+        assert_eq!(build_url_path("/v2/keys", "/", &Query::new()), "/v2/keys/");
+        assert_eq!(build_url_path("/v2/keys", "a/", &Query::new()), "/v2/keys/a");
     }
 }

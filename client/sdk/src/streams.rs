@@ -67,7 +67,7 @@ impl ArchiveStream {
 }
 
 /// Wraps raw bytes as a stdout frame, since TTY output is not multiplexed.
-fn unframed(bytes: &[u8]) -> Frame {
+fn raw_stdout_frame(bytes: &[u8]) -> Frame {
     Frame {
         stream: Stream::Stdout,
         payload: bytes.to_vec(),
@@ -109,7 +109,7 @@ impl FrameStream {
                 return Ok(Some(frame));
             }
             match self.chunks.next().await? {
-                Some(bytes) if self.raw => return Ok(Some(unframed(&bytes))),
+                Some(bytes) if self.raw => return Ok(Some(raw_stdout_frame(&bytes))),
                 Some(bytes) => self.decoder.push(&bytes),
                 None => return self.decoder.finish().map(|()| None).map_err(io::Error::other),
             }
@@ -238,7 +238,7 @@ impl Attached {
             }
             match self.output.read(&mut buffer).await? {
                 0 => return self.decoder.finish().map(|()| None).map_err(io::Error::other),
-                count if self.raw => return Ok(Some(unframed(&buffer[..count]))),
+                count if self.raw => return Ok(Some(raw_stdout_frame(&buffer[..count]))),
                 count => self.decoder.push(&buffer[..count]),
             }
         }

@@ -322,7 +322,7 @@ fn load_trusted_cas(ca_file: Option<&Path>, provider: Arc<CryptoProvider>) -> Re
     if let Some(path) = ca_file {
         let pem = Pem::read(path)?;
         let trusted = TrustedCas::new(pem.certificates()?, provider);
-        return trusted.map_err(|source| pem.unusable(source).into());
+        return trusted.map_err(|source| pem.invalid_contents_error(source).into());
     }
     let path = system_ca_bundle().ok_or(TlsFilesError::NoAuthorities)?;
     // Tolerate legacy certificates in the system CA bundle.

@@ -192,11 +192,11 @@ impl Transport {
     /// Sends a request and returns once the response headers arrive.
     pub(crate) async fn open(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
         let limit = call.limit;
-        let mut connection = self.connection(limit).await?;
-        let response = connection.send_request(self.request(call)?);
+        let mut connection = self.open_connection(limit).await?;
+        let response = connection.send_request(self.build_request(call)?);
         self.with_timeout(limit, response)
             .await?
-            .map_err(|error| self.broken(error))
+            .map_err(|error| self.broken_connection_error(error))
     }
 
     /// Sends a request on a pooled connection, or on a new one if none is usable.
@@ -206,24 +206,27 @@ impl Transport {
         call: Call,
     ) -> Result<(Response<Incoming>, SendRequest<Body>), SdkError> {
         let limit = call.limit;
-        let mut request = self.request(call)?;
+        let mut request = self.build_request(call)?;
         if let Some(mut connection) = pool.take().await {
             match self.with_timeout(limit, connection.try_send_request(request)).await? {
                 Ok(response) => return Ok((response, connection)),
                 Err(mut failed) => match failed.take_message() {
                     // The request was never sent, so it is safe to retry.
                     Some(unsent) => request = unsent,
-                    None => return Err(self.broken(failed.into_error())),
+                    None => return Err(self.broken_connection_error(failed.into_error())),
                 },
             }
         }
-        let mut connection = self.connection(limit).await?;
+        let mut connection = self.open_connection(limit).await?;
         let response = self.with_timeout(limit, connection.send_request(request)).await?;
-        Ok((response.map_err(|error| self.broken(error))?, connection))
+        Ok((
+            response.map_err(|error| self.broken_connection_error(error))?,
+            connection,
+        ))
     }
 
     /// Opens a new connection.
-    async fn connection(&self, limit: Option<Duration>) -> Result<SendRequest<Body>, SdkError> {
+    async fn open_connection(&self, limit: Option<Duration>) -> Result<SendRequest<Body>, SdkError> {
         match &self.endpoint {
             Endpoint::Tcp {
                 host,
@@ -272,7 +275,7 @@ impl Transport {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let result = http1::handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = result.map_err(|error| self.broken(error))?;
+        let (sender, connection) = result.map_err(|error| self.broken_connection_error(error))?;
         // The task exits once the sender is dropped and the last response is read or dropped.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
@@ -290,7 +293,7 @@ impl Transport {
         })
     }
 
-    fn request(&self, call: Call) -> Result<Request<Body>, SdkError> {
+    fn build_request(&self, call: Call) -> Result<Request<Body>, SdkError> {
         let host = HeaderValue::from_str(&self.endpoint.authority()).map_err(|_| SdkError::Unsendable {
             what: "a host name",
             text: self.endpoint.authority(),
@@ -340,7 +343,7 @@ impl Transport {
         }
     }
 
-    pub(crate) fn broken(&self, error: hyper::Error) -> SdkError {
+    pub(crate) fn broken_connection_error(&self, error: hyper::Error) -> SdkError {
         if let Some(alert) = tls::find_alert(&error) {
             return self.tls_error(alert);
         }
@@ -351,7 +354,7 @@ impl Transport {
     }
 
     /// Builds the error for a response that is not valid for the API.
-    pub(crate) fn unexpected(&self, reply: &Answer) -> SdkError {
+    pub(crate) fn unexpected_response_error(&self, reply: &Answer) -> SdkError {
         let text = reply.text();
         let end = (0..=MAX_EXCERPT_BYTES.min(text.len()))
             .rev()

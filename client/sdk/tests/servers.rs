@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// Serves one canned response per connection and returns the requests received.
-async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) {
+async fn start_mock_server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let served = tokio::spawn(async move {
@@ -20,7 +20,7 @@ async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) 
         for reply in replies {
             let (stream, _) = listener.accept().await.expect("a connection");
             let mut stream = BufReader::new(stream);
-            requests.push(request(&mut stream).await);
+            requests.push(read_request(&mut stream).await);
             stream.write_all(&reply).await.expect("a written response");
             stream.shutdown().await.expect("a shutdown");
         }
@@ -30,7 +30,7 @@ async fn server(replies: Vec<Vec<u8>>) -> (SocketAddr, JoinHandle<Vec<String>>) 
 }
 
 /// Reads a request line and body, decoding chunked encoding.
-async fn request(stream: &mut BufReader<TcpStream>) -> String {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> String {
     let mut headers = String::new();
     while !headers.ends_with("\r\n\r\n") {
         assert!(
@@ -76,7 +76,7 @@ const HELLO: &str = r#"{"action":"get","node":{"key":"/m","value":"Hello","modif
 
 #[tokio::test]
 async fn a_value_is_read_and_written() {
-    let (address, served) = server(vec![
+    let (address, served) = start_mock_server(vec![
         http_response("200 OK", HELLO),
         http_response("201 Created", HELLO),
     ])
@@ -105,7 +105,7 @@ async fn a_value_is_read_and_written() {
 #[tokio::test]
 async fn store_error_has_error_code() {
     let body = r#"{"errorCode":100,"message":"Key not found","cause":"/nope","index":3}"#;
-    let (address, _served) = server(vec![http_response("404 Not Found", body)]).await;
+    let (address, _served) = start_mock_server(vec![http_response("404 Not Found", body)]).await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
     let error = client.get("/nope", GetOptions::default()).await.expect_err("an error");
     assert_eq!(error.store_code(), Some(100));
@@ -117,7 +117,7 @@ async fn fails_over_when_a_member_is_down() {
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let closed_address = down.local_addr().expect("an address");
     drop(down);
-    let (address, _served) = server(vec![http_response("200 OK", HELLO)]).await;
+    let (address, _served) = start_mock_server(vec![http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&format!("{closed_address},{address}")).expect("a client");
     client
         .get("/m", GetOptions::default())
@@ -137,8 +137,8 @@ async fn fails_over_when_a_member_is_down() {
 #[tokio::test]
 async fn a_write_is_not_sent_twice() {
     // The first member receives the write but never responds, so it may have been applied.
-    let (silent, _first) = server(vec![Vec::new()]).await;
-    let (second, _second) = server(vec![http_response("200 OK", HELLO)]).await;
+    let (silent, _first) = start_mock_server(vec![Vec::new()]).await;
+    let (second, _second) = start_mock_server(vec![http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&format!("{silent},{second}")).expect("a client");
     let error = client
         .set("/m", "x", &SetOptions::default())
@@ -149,7 +149,7 @@ async fn a_write_is_not_sent_twice() {
 
 #[tokio::test]
 async fn watch_retries_after_empty_response() {
-    let (address, served) = server(vec![http_response("200 OK", ""), http_response("200 OK", HELLO)]).await;
+    let (address, served) = start_mock_server(vec![http_response("200 OK", ""), http_response("200 OK", HELLO)]).await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
     let options = WatchOptions {
         recursive: true,
@@ -170,7 +170,7 @@ fn engine(address: SocketAddr) -> EngineClient {
 
 #[tokio::test]
 async fn engine_error_has_message() {
-    let (address, _served) = server(vec![
+    let (address, _served) = start_mock_server(vec![
         http_response("404 Not Found", r#"{"message":"No such container: web"}"#),
         http_response("400 Bad Request", "client version 1.11 is too old\n"),
         http_response("304 Not Modified", ""),
@@ -188,7 +188,7 @@ async fn engine_error_has_message() {
 
 #[tokio::test]
 async fn import_uploads_archive_and_reports_errors() {
-    let (address, served) = server(vec![
+    let (address, served) = start_mock_server(vec![
         http_response("200 OK", "{\"status\":\"sha256:12\"}\r\n"),
         http_response(
             "200 OK",
@@ -217,7 +217,7 @@ async fn logs_are_demultiplexed() {
     let mut body = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n".to_vec();
     encode_frame(Stream::Stdout, b"out\n", &mut body);
     encode_frame(Stream::Stderr, b"err\n", &mut body);
-    let (address, _served) = server(vec![body]).await;
+    let (address, _served) = start_mock_server(vec![body]).await;
     let mut frames = engine(address)
         .logs("web", &LogsOptions::default())
         .await
@@ -237,7 +237,7 @@ async fn logs_are_demultiplexed() {
 
 #[tokio::test]
 async fn wait_returns_exit_code() {
-    let (address, _served) = server(vec![http_response("200 OK", r#"{"StatusCode":3}"#)]).await;
+    let (address, _served) = start_mock_server(vec![http_response("200 OK", r#"{"StatusCode":3}"#)]).await;
     let wait = engine(address)
         .wait("web", WaitCondition::NextExit)
         .await
@@ -252,7 +252,7 @@ async fn attach_reads_output_after_stdin_is_closed() {
     let container = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.expect("a connection");
         let mut stream = BufReader::new(stream);
-        request(&mut stream).await;
+        read_request(&mut stream).await;
         let headers = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
         stream.write_all(headers).await.expect("headers");
         let mut input = Vec::new();

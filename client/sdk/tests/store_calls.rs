@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// Serves one canned response per request and returns the requests received.
-async fn server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, JoinHandle<Vec<String>>) {
+async fn start_mock_server(replies: Vec<(&'static str, &'static str)>) -> (SocketAddr, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let served = tokio::spawn(async move {
@@ -47,7 +47,7 @@ const NODE: &str = r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIn
 
 #[tokio::test]
 async fn request_has_credentials_and_is_passed_to_observer() {
-    let (address, served) = server(vec![("201 Created", NODE)]).await;
+    let (address, served) = start_mock_server(vec![("201 Created", NODE)]).await;
     let observed = Arc::new(Mutex::new(Vec::new()));
     let recorder = Arc::clone(&observed);
     let client = client(&[address])
@@ -83,7 +83,7 @@ async fn every_member_that_was_tried_is_reported() {
 #[tokio::test]
 async fn store_error_is_not_retried() {
     let body = r#"{"errorCode":105,"message":"Key already exists","cause":"/a","index":9}"#;
-    let (address, _served) = server(vec![("412 Precondition Failed", body)]).await;
+    let (address, _served) = start_mock_server(vec![("412 Precondition Failed", body)]).await;
     let failures = client(&[address, closed_address().await])
         .send(&KeysCall::put("/a").query("prevExist", false))
         .await
@@ -96,8 +96,8 @@ async fn store_error_is_not_retried() {
 #[tokio::test]
 async fn unavailable_member_is_not_tried_first_again() {
     let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"no leader","index":0}"#;
-    let (one, _served) = server(vec![("503 Service Unavailable", no_leader)]).await;
-    let (two, _served) = server(vec![("200 OK", NODE), ("500 Internal Server Error", no_leader)]).await;
+    let (one, _served) = start_mock_server(vec![("503 Service Unavailable", no_leader)]).await;
+    let (two, _served) = start_mock_server(vec![("200 OK", NODE), ("500 Internal Server Error", no_leader)]).await;
     let client = client(&[one, two]);
     let call = KeysCall::put("/a").form("value", 1);
     let refused = client.send(&call).await.expect_err("no leader there");
@@ -113,7 +113,7 @@ async fn unavailable_member_is_not_tried_first_again() {
 async fn members_and_member_errors_are_parsed() {
     let list = r#"{"members":[{"id":"a1","name":"one","peerURLs":["http://p:1"],"clientURLs":["http://c:1"]}]}"#;
     let error_body = r#"{"message":"No such member: zz"}"#;
-    let (address, served) = server(vec![("200 OK", list), ("404 Not Found", error_body)]).await;
+    let (address, served) = start_mock_server(vec![("200 OK", list), ("404 Not Found", error_body)]).await;
     let client = client(&[address]);
     let members = client.members().await.expect("members");
     assert_eq!((members.len(), members[0].client_urls[0].as_str()), (1, "http://c:1"));
@@ -134,7 +134,7 @@ async fn health_accepts_string_or_boolean() {
         ("503 Service Unavailable", r#"{"health":"false"}"#),
         ("200 OK", "fine"),
     ];
-    let (address, _served) = server(replies).await;
+    let (address, _served) = start_mock_server(replies).await;
     let client = client(&[address]);
     let endpoint = client.endpoints().next().expect("an endpoint").clone();
     assert!(client.health(&endpoint).await.expect("a string"));

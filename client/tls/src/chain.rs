@@ -49,7 +49,7 @@ struct ChainSearch<'a> {
 }
 
 /// Verifies that the certificate chains to a trusted CA.
-pub(crate) fn check(
+pub(crate) fn verify_chain(
     trust: TrustConfig<'_>,
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -77,7 +77,7 @@ pub(crate) fn check(
 }
 
 /// Whether the extension is checked here or is irrelevant to authentication.
-fn is_known(parsed: &ParsedExtension<'_>) -> bool {
+fn is_supported_extension(parsed: &ParsedExtension<'_>) -> bool {
     matches!(
         parsed,
         ParsedExtension::ExtendedKeyUsage(_)
@@ -112,7 +112,7 @@ impl ChainSearch<'_> {
                 parsed,
                 ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. }
             );
-            if is_unsupported || (extension.critical && !is_known(parsed)) {
+            if is_unsupported || (extension.critical && !is_supported_extension(parsed)) {
                 return Err(CertificateError::UnhandledCriticalExtension);
             }
         }

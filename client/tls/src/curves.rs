@@ -20,31 +20,32 @@ pub(crate) const EXTRA_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] =
     &[&P521_SHA512, &P521_SHA384, &P521_SHA256, &P384_SHA512, &P256_SHA512];
 
 /// The ECDSA algorithms with SHA-512. P-521 comes first because TLS 1.3 uses only the first entry.
-pub(crate) const WITH_SHA512: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
+pub(crate) const SHA512_ALGORITHMS: &[&dyn SignatureVerificationAlgorithm] =
+    &[&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
-static P521_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA512, sha512, p521);
-static P521_SHA384: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA384, sha384, p521);
-static P521_SHA256: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA256, sha256, p521);
-static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SHA512, sha512, p384);
-static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, p256);
+static P521_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA512, sha512, verify_p521);
+static P521_SHA384: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA384, sha384, verify_p521);
+static P521_SHA256: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SHA256, sha256, verify_p521);
+static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SHA512, sha512, verify_p384);
+static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, verify_p256);
 
 type Hash = fn(&[u8]) -> Vec<u8>;
 /// Verifies a signature, given the public key, digest and signature.
-type Verify = fn(&[u8], &[u8], &[u8]) -> Option<()>;
+type VerifySignatureFn = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 
 /// An ECDSA algorithm: a curve combined with a hash function.
 struct Ecdsa {
     key: AlgorithmIdentifier,
     signature: AlgorithmIdentifier,
     hash: Hash,
-    verify: Verify,
+    verify: VerifySignatureFn,
 }
 
 const fn ecdsa_algorithm(
     key: AlgorithmIdentifier,
     signature: AlgorithmIdentifier,
     hash: Hash,
-    verify: Verify,
+    verify: VerifySignatureFn,
 ) -> Ecdsa {
     Ecdsa {
         key,
@@ -88,7 +89,7 @@ fn sha512(message: &[u8]) -> Vec<u8> {
     Sha512::digest(message).to_vec()
 }
 
-fn p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
+fn verify_p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     /// P-521 field size in bytes. Digests are padded to it because the library rejects any shorter than half of it.
     const FIELD_BYTES: usize = 66;
     let mut padded = [0; FIELD_BYTES];
@@ -98,20 +99,20 @@ fn p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     key.verify_prehash(&padded, &signature).ok()
 }
 
-fn p384(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
+fn verify_p384(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     let key = p384::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
     let signature = p384::ecdsa::Signature::from_der(signature).ok()?;
     key.verify_prehash(hash, &signature).ok()
 }
 
-fn p256(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
+fn verify_p256(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
     let signature = p256::ecdsa::Signature::from_der(signature).ok()?;
     key.verify_prehash(hash, &signature).ok()
 }
 
 /// Parses a P-521 private key; `None` for other key types.
-pub(crate) fn key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
+pub(crate) fn parse_p521_key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let secret = if let PrivateKeyDer::Pkcs8(key) = key {
         SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok()?
     } else if let PrivateKeyDer::Sec1(key) = key {

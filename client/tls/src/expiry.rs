@@ -41,7 +41,7 @@ impl CertificateExpiry {
     #[must_use]
     pub fn watch(port: &'static str, file: &Path) -> Self {
         let seconds = Arc::new(AtomicI64::new(0));
-        let mut watcher = Watcher {
+        let mut watcher = ExpiryWatcher {
             port,
             file: file.to_owned(),
             seconds: Arc::clone(&seconds),
@@ -70,19 +70,19 @@ impl CertificateExpiry {
 
     /// The expiry time in Unix seconds; 0 while the file cannot be read.
     #[must_use]
-    pub fn seconds(&self) -> i64 {
+    pub fn expiry_unix_seconds(&self) -> i64 {
         self.seconds.load(Ordering::Relaxed)
     }
 }
 
-struct Watcher {
+struct ExpiryWatcher {
     port: &'static str,
     file: PathBuf,
     seconds: Arc<AtomicI64>,
     last_warning: Option<Instant>,
 }
 
-impl Watcher {
+impl ExpiryWatcher {
     fn check(&mut self) {
         // Ignore errors: the code that loads the certificate for use reports them.
         let certificates = Pem::read(&self.file).and_then(|pem| pem.certificates());
@@ -131,8 +131,11 @@ mod tests {
         };
         std::fs::write(&file, generate(2101) + &generate(2099)).expect("written");
         let expiry = CertificateExpiry::watch("clients", &file);
-        assert_eq!((expiry.port(), expiry.seconds()), ("clients", 4_070_908_800));
+        assert_eq!(
+            (expiry.port(), expiry.expiry_unix_seconds()),
+            ("clients", 4_070_908_800)
+        );
         let none = CertificateExpiry::watch("clients", &dir.path().join("none"));
-        assert_eq!(none.seconds(), 0);
+        assert_eq!(none.expiry_unix_seconds(), 0);
     }
 }

@@ -51,7 +51,7 @@ pub enum FileError {
 impl FileError {
     /// Prefixes the error with the flag or environment variable that specified the file.
     #[must_use]
-    pub fn named(self, option: &'static str) -> NamedFileError {
+    pub fn with_option_name(self, option: &'static str) -> NamedFileError {
         NamedFileError { option, error: self }
     }
 }
@@ -136,14 +136,14 @@ impl Pem {
 
     /// Builds the error for invalid contents of this file.
     #[must_use]
-    pub fn unusable(&self, source: rustls::Error) -> FileError {
+    pub fn invalid_contents_error(&self, source: rustls::Error) -> FileError {
         FileError::Unusable {
             path: self.path.clone(),
             source,
         }
     }
 
-    fn empty(&self, what: &'static str) -> FileError {
+    fn missing_item_error(&self, what: &'static str) -> FileError {
         FileError::Empty {
             path: self.path.clone(),
             what,
@@ -155,7 +155,7 @@ impl Pem {
     /// # Errors
     /// If the file contains no certificate.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        self.all("certificate")
+        self.parse_all_items("certificate")
     }
 
     /// The private key in the file.
@@ -163,25 +163,25 @@ impl Pem {
     /// # Errors
     /// If the file contains no key, or an encrypted one.
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
-        PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| self.empty(missing_key(&self.bytes)))
+        PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| self.missing_item_error(missing_key(&self.bytes)))
     }
 
     /// The CRLs in the file: any number in PEM, or a single one in DER as etcd expects.
     ///
     /// # Errors
     /// If the file contains no CRL.
-    pub fn revoked(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
+    pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         /// The tag byte of a DER SEQUENCE.
-        const SEQUENCE: u8 = 0x30;
-        if self.bytes.first() == Some(&SEQUENCE) {
+        const DER_SEQUENCE_TAG: u8 = 0x30;
+        if self.bytes.first() == Some(&DER_SEQUENCE_TAG) {
             return Ok(vec![CertificateRevocationListDer::from(self.bytes.clone())]);
         }
-        self.all("list of revoked certificates")
+        self.parse_all_items("list of revoked certificates")
     }
 
-    fn all<T: PemObject>(&self, what: &'static str) -> Result<Vec<T>, FileError> {
+    fn parse_all_items<T: PemObject>(&self, what: &'static str) -> Result<Vec<T>, FileError> {
         let found: Result<Vec<T>, _> = T::pem_slice_iter(&self.bytes).collect();
         let found = found.ok().filter(|found| !found.is_empty());
-        found.ok_or_else(|| self.empty(what))
+        found.ok_or_else(|| self.missing_item_error(what))
     }
 }

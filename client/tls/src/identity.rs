@@ -31,15 +31,15 @@ impl TlsIdentity {
         let chain = cert.certificates().map_err(TlsIdentityError::Cert)?;
         let secret = key.key().map_err(TlsIdentityError::Key)?;
         let secret = provider.key_provider.load_private_key(secret);
-        let secret = secret.map_err(|error| TlsIdentityError::Key(key.unusable(error)))?;
-        let unreadable = || TlsIdentityError::Cert(cert.unusable(CertificateError::BadEncoding.into()));
+        let secret = secret.map_err(|error| TlsIdentityError::Key(key.invalid_contents_error(error)))?;
+        let unreadable = || TlsIdentityError::Cert(cert.invalid_contents_error(CertificateError::BadEncoding.into()));
         let leaf = chain.first().and_then(parse).ok_or_else(unreadable)?;
         let key_matches = secret
             .public_key()
             .is_none_or(|public| public.as_ref() == leaf.public_key().raw);
         if !key_matches {
             let mismatch = Error::InconsistentKeys(InconsistentKeys::KeyMismatch);
-            return Err(TlsIdentityError::Key(key.unusable(mismatch)));
+            return Err(TlsIdentityError::Key(key.invalid_contents_error(mismatch)));
         }
         Ok(TlsIdentity(Arc::new(CertifiedKey::new(chain, secret))))
     }

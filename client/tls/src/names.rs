@@ -74,13 +74,13 @@ fn parse_alt_names(parsed: &X509Certificate<'_>) -> Option<SubjectAltNames> {
         if let GeneralName::DNSName(name) = name {
             found.dns.push((*name).to_owned());
         } else if let GeneralName::IPAddress(bytes) = name {
-            found.addresses.push(address(bytes)?);
+            found.addresses.push(ip_from_bytes(bytes)?);
         }
     }
     Some(found)
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

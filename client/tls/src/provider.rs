@@ -22,9 +22,9 @@ static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>
 });
 
 /// Maps TLS signature schemes to algorithms. In TLS 1.2 a scheme specifies the hash but not the curve.
-static BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
+static ALGORITHMS_BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
     let from_ring = ring::default_provider().signature_verification_algorithms.mapping;
-    let own = (SignatureScheme::ECDSA_NISTP521_SHA512, curves::WITH_SHA512);
+    let own = (SignatureScheme::ECDSA_NISTP521_SHA512, curves::SHA512_ALGORITHMS);
     from_ring.iter().copied().chain([own]).collect()
 });
 
@@ -34,7 +34,7 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
             all: ALL_ALGORITHMS.as_slice(),
-            mapping: BY_SCHEME.as_slice(),
+            mapping: ALGORITHMS_BY_SCHEME.as_slice(),
         },
         key_provider: &PrivateKeyLoader,
         ..ring::default_provider()
@@ -48,6 +48,6 @@ struct PrivateKeyLoader;
 impl KeyProvider for PrivateKeyLoader {
     fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         let from_ring = ring::sign::any_supported_type(&key);
-        from_ring.or_else(|error| curves::key(&key).ok_or(error))
+        from_ring.or_else(|error| curves::parse_p521_key(&key).ok_or(error))
     }
 }

@@ -86,7 +86,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
 
     /// Whether the files are due for another check, which may block on disk I/O.
     #[must_use]
-    pub fn is_due(&self) -> bool {
+    pub fn is_check_due(&self) -> bool {
         !self.files.is_empty() && self.last_check().at.elapsed() >= CHECK_INTERVAL
     }
 
@@ -132,7 +132,7 @@ mod tests {
         ] {
             fs::write(&path, text).expect("written");
             tokio::time::sleep(CHECK_INTERVAL).await;
-            assert!(value.is_due());
+            assert!(value.is_check_due());
             assert_eq!(
                 value.reload_if_changed(read).map(|result| result.is_ok()),
                 loaded,

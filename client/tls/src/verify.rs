@@ -122,7 +122,7 @@ impl TrustedCas {
             return Err(reason);
         }
         let unknown = matches!(reason, Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        let Err(other) = chain::check(self.trust(), end_entity, intermediates, purpose, now) else {
+        let Err(other) = chain::verify_chain(self.trust(), end_entity, intermediates, purpose, now) else {
             return Ok(());
         };
         // The fallback also sees expired and not-yet-valid CAs, so it can give a better error than "unknown issuer".
@@ -357,7 +357,7 @@ fn schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
 }
 
 /// The public key of a certificate of any X.509 version.
-fn key_of(end_entity: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+fn public_key_of(end_entity: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     let parsed = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
     Ok(SubjectPublicKeyInfoDer::from(parsed.public_key().raw.to_vec()))
 }
@@ -369,7 +369,7 @@ fn check_tls13_signature(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = &provider.signature_verification_algorithms;
-    verify_tls13_signature_with_raw_key(message, &key_of(end_entity)?, signed, supported)
+    verify_tls13_signature_with_raw_key(message, &public_key_of(end_entity)?, signed, supported)
 }
 
 /// In TLS 1.2 the signature scheme specifies only the hash; the curve comes from the certificate.
@@ -384,7 +384,7 @@ fn check_tls12_signature(
         .iter()
         .find(|(scheme, _)| *scheme == signed.scheme)
         .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
-    let key = key_of(end_entity)?;
+    let key = public_key_of(end_entity)?;
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
     let valid = algorithms
         .iter()

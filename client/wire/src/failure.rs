@@ -63,15 +63,15 @@ mod tests {
     use super::{chain, explain_full_disks, explained};
 
     #[derive(Debug)]
-    struct Outer(io::Error);
+    struct WrappedIoError(io::Error);
 
-    impl fmt::Display for Outer {
+    impl fmt::Display for WrappedIoError {
         fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
             formatter.write_str("the log cannot grow")
         }
     }
 
-    impl Error for Outer {
+    impl Error for WrappedIoError {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             Some(&self.0)
         }
@@ -81,9 +81,12 @@ mod tests {
     fn error_chain_normalizes_os_errors() {
         let full = || io::Error::from_raw_os_error(28);
         assert_eq!(chain(&full()), "no space left on device");
-        assert_eq!(chain(&Outer(full())), "the log cannot grow: no space left on device");
+        assert_eq!(
+            chain(&WrappedIoError(full())),
+            "the log cannot grow: no space left on device"
+        );
         let own = io::Error::other("Berth's own");
-        assert_eq!(chain(&Outer(own)), "the log cannot grow: Berth's own");
+        assert_eq!(chain(&WrappedIoError(own)), "the log cannot grow: Berth's own");
         // The explanation for a disk-full error is appended only once.
         explain_full_disks(|| Some("no free inodes".to_owned()));
         let message = chain(&full());

@@ -20,7 +20,7 @@ impl Ports {
     /// # Errors
     /// If the port specification is invalid.
     pub fn expose(&mut self, text: &str) -> Result<(), &'static str> {
-        let (range, protocol) = protocol(text)?;
+        let (range, protocol) = split_protocol(text)?;
         for port in self::range(range)? {
             self.exposed.insert(format!("{port}/{protocol}"), Empty);
         }
@@ -32,7 +32,7 @@ impl Ports {
     /// # Errors
     /// If the port specification is invalid.
     pub fn publish(&mut self, text: &str) -> Result<(), &'static str> {
-        let (rest, protocol) = protocol(text)?;
+        let (rest, protocol) = split_protocol(text)?;
         let (rest, container) = rest
             .rsplit_once(':')
             .map_or((None, rest), |(rest, port)| (Some(rest), port));
@@ -73,7 +73,7 @@ impl Ports {
     }
 }
 
-fn protocol(text: &str) -> Result<(&str, &str), &'static str> {
+fn split_protocol(text: &str) -> Result<(&str, &str), &'static str> {
     match text.rsplit_once('/') {
         None => Ok((text, "tcp")),
         Some((rest, protocol @ ("tcp" | "udp" | "sctp"))) => Ok((rest, protocol)),

@@ -90,11 +90,11 @@ impl RequestLines {
             (ParseState::RequestLine, true) => {}
             (ParseState::RequestLine, false) => (self.state, self.next) = (ParseState::Header, ParseState::RequestLine),
             (_, true) => self.state = self.next,
-            (_, false) => self.field(line),
+            (_, false) => self.inspect_header(line),
         }
     }
 
-    fn field(&mut self, line: &[u8]) {
+    fn inspect_header(&mut self, line: &[u8]) {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else {
             return;
         };

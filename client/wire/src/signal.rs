@@ -39,12 +39,12 @@ const SIGNALS: [(&str, u8); 34] = [
 ];
 
 /// `SIGRTMIN` and `SIGRTMAX`.
-const REAL_TIME: (u8, u8) = (34, 64);
+const REAL_TIME_SIGNAL_RANGE: (u8, u8) = (34, 64);
 
 /// Parses a signal number, or a case-insensitive name with optional `SIG` prefix.
 #[must_use]
 pub fn number(text: &str) -> Option<u8> {
-    let (first, last) = REAL_TIME;
+    let (first, last) = REAL_TIME_SIGNAL_RANGE;
     if let Ok(number) = text.parse::<u8>() {
         return (1..=last).contains(&number).then_some(number);
     }

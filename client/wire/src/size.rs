@@ -18,7 +18,7 @@ pub fn bytes(text: &str) -> Result<i64, &'static str> {
         "p" => 50,
         _ => return Err("the unit must be b, k, m, g, t or p"),
     };
-    decimal(digits, 1_i128 << shift).ok_or("expected a size, such as 512m")
+    parse_scaled_decimal(digits, 1_i128 << shift).ok_or("expected a size, such as 512m")
 }
 
 /// Parses a CPU count into units of 10^-9 cores.
@@ -26,14 +26,14 @@ pub fn bytes(text: &str) -> Result<i64, &'static str> {
 /// # Errors
 /// If the string is not a valid CPU count.
 pub fn nano_cpus(text: &str) -> Result<i64, &'static str> {
-    decimal(text, 1_000_000_000).ok_or("expected a number of CPUs, such as 0.5")
+    parse_scaled_decimal(text, 1_000_000_000).ok_or("expected a number of CPUs, such as 0.5")
 }
 
 /// Maximum fractional digits. More would be below one byte even for pebibytes.
 const MAX_FRACTION_DIGITS: usize = 18;
 
 /// Parses a decimal number, multiplies it by `unit` and truncates to an integer.
-fn decimal(text: &str, unit: i128) -> Option<i64> {
+fn parse_scaled_decimal(text: &str, unit: i128) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     if (whole.is_empty() && fraction.is_empty())

@@ -16,7 +16,7 @@ use crate::caller::{SessionCaller, add_metadata};
 use crate::progress::Step;
 use crate::proto::session::Piece;
 use archive::Archive;
-pub(crate) use archive::go_mode;
+pub(crate) use archive::to_go_file_mode;
 use berth_grpc::{Code, Status};
 use receive::{FileReceiver, TransferItem};
 
@@ -53,7 +53,7 @@ fn open(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
 }
 
 /// Reads a few small files into memory, keyed by path.
-pub(crate) async fn small_files(
+pub(crate) async fn read_small_files(
     caller: &SessionCaller,
     selection: &FileSelection,
 ) -> Result<BTreeMap<String, Vec<u8>>, Status> {

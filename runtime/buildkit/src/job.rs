@@ -14,7 +14,7 @@ use berth_engine::{
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::Shared;
+use crate::BuildServerState;
 use crate::caller::SessionCaller;
 use crate::context::{self, Directory, FileSelection, IncomingArchive};
 use crate::frontend::{self, BuildSpec};
@@ -24,10 +24,10 @@ use crate::proto::control::{Exporter, SolveRequest};
 use crate::proto::session::{CredentialsRequest, CredentialsResponse, GetSecretRequest, GetSecretResponse};
 use berth_grpc::{Code, Status};
 use events::forward_events;
-use failure::Source;
+use failure::DockerfileSource;
 
 /// Name of the client directory that holds the build context.
-const CONTEXT: &str = "context";
+const CONTEXT_DIR_NAME: &str = "context";
 
 /// File that lists the paths excluded from the build context.
 const DOCKERIGNORE: &str = ".dockerignore";
@@ -111,7 +111,7 @@ impl SolveOptions {
     }
 
     /// Lists the existing images before a file export, so that only a newly built image is removed afterwards.
-    pub(crate) async fn images_before(&self, shared: &Shared) -> Result<BTreeSet<String>, Status> {
+    pub(crate) async fn images_before(&self, shared: &BuildServerState) -> Result<BTreeSet<String>, Status> {
         if self.files.is_none() {
             return Ok(BTreeSet::new());
         }
@@ -153,7 +153,7 @@ impl Job {
     }
 
     /// Waits for the build to start and returns its options.
-    pub(crate) async fn plan(&self) -> Result<SolveOptions, Status> {
+    pub(crate) async fn wait_for_solve_options(&self) -> Result<SolveOptions, Status> {
         let mut plan = self.plan.subscribe();
         let begun = timeout(BUILD_START_TIMEOUT, plan.wait_for(Option::is_some)).await;
         let plan = begun.ok().and_then(Result::ok).and_then(|plan| plan.clone());
@@ -161,9 +161,14 @@ impl Job {
     }
 
     /// Builds an image from a Dockerfile and returns its ID.
-    pub(crate) async fn build(&self, shared: &Shared, session: &str, spec: BuildSpec) -> Result<String, Status> {
+    pub(crate) async fn build(
+        &self,
+        shared: &BuildServerState,
+        session: &str,
+        spec: BuildSpec,
+    ) -> Result<String, Status> {
         let caller = shared.sessions.find(session).await?;
-        let mut directories = directories(shared, &caller, &spec).await?;
+        let mut directories = context_directories(shared, &caller, &spec).await?;
         let definition = match spec.sessions.get("dockerfile") {
             Some(session) => shared.sessions.find(session).await?,
             None => caller.clone(),
@@ -176,15 +181,15 @@ impl Job {
         {
             context.selection.exclude = self.load_definition(&definition, &context.caller, &mut request).await?;
             let needs = request.requirements();
-            let source = Source::of(&request);
-            let needs = needs.map_err(|error| source.status(&error.into()))?;
+            let source = DockerfileSource::from_request(&request);
+            let needs = needs.map_err(|error| source.to_grpc_status(&error.into()))?;
             context.selection.paths = required_files(shared, &request, &needs).await;
             let images = images_to_pull(shared, &request, needs.images).await;
             request.credentials = self.credentials(&caller, images).await;
             request.secrets = fetch_secrets(&caller, needs.secrets).await?;
         }
-        let source = Source::of(&request);
-        let (feed, incoming) = IncomingArchive::new(shared.permit().await?);
+        let source = DockerfileSource::from_request(&request);
+        let (feed, incoming) = IncomingArchive::new(shared.acquire_transfer_permit().await?);
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let feeding = async {
             let mut step = self.progress.start_step("[internal] load build context").await;
@@ -198,7 +203,7 @@ impl Job {
         let building = shared.engine.images().build(request, incoming, sender);
         let (built, fed, shown) = tokio::join!(building, feeding, forward_events(&self.progress, events));
         fed?;
-        let failure = built.err().map(|error| source.status(&error));
+        let failure = built.err().map(|error| source.to_grpc_status(&error));
         if let Some(step) = shown.open {
             step.finish(failure.as_ref().map(Status::message)).await;
         }
@@ -213,7 +218,7 @@ impl Job {
     /// before the build.
     pub(crate) async fn export_files(
         &self,
-        shared: &Shared,
+        shared: &BuildServerState,
         plan: &SolveOptions,
         (id, before): (&str, &BTreeSet<String>),
     ) -> Result<(), Status> {
@@ -221,7 +226,7 @@ impl Job {
             return Ok(());
         };
         let caller = shared.sessions.find(&plan.session).await?;
-        let permit = shared.permit().await?;
+        let permit = shared.acquire_transfer_permit().await?;
         let mut step = self.progress.start_step("exporting to client").await;
         let sent = output::send(&shared.engine, id, files, (&caller, permit), &mut step).await;
         step.finish(sent.as_ref().err().map(Status::message)).await;
@@ -252,7 +257,7 @@ impl Job {
                     found.insert(host, credentials);
                 }
                 Ok(_) => {}
-                Err(status) if status.is(Code::Unimplemented) => {}
+                Err(status) if status.has_code(Code::Unimplemented) => {}
                 Err(status) => {
                     let step = self.progress.start_step(format!("[auth] login to {host}")).await;
                     let reason = status.message();
@@ -284,7 +289,7 @@ impl Job {
                 paths: Some(vec![name.clone(), own.clone()]),
                 ..FileSelection::default()
             };
-            let mut texts = context::small_files(caller, &definition).await?;
+            let mut texts = context::read_small_files(caller, &definition).await?;
             let text = texts.remove(&name).ok_or_else(|| {
                 let reason = format!("failed to read dockerfile: open {name}: no such file or directory");
                 Status::new(Code::Unknown, reason)
@@ -292,7 +297,7 @@ impl Job {
             // `<Dockerfile>.dockerignore` takes precedence over the context's `.dockerignore`.
             let ignored = match texts.remove(&own) {
                 Some(text) => frontend::parse_dockerignore(&own, &text)?,
-                None => fetch_ignore_patterns(files, CONTEXT).await?,
+                None => fetch_ignore_patterns(files, CONTEXT_DIR_NAME).await?,
             };
             Ok((text, ignored))
         };
@@ -311,13 +316,17 @@ async fn fetch_ignore_patterns(caller: &SessionCaller, directory: &str) -> Resul
         paths: Some(vec![DOCKERIGNORE.to_owned()]),
         ..FileSelection::default()
     };
-    let text = context::small_files(caller, &ignored).await?.remove(DOCKERIGNORE);
+    let text = context::read_small_files(caller, &ignored).await?.remove(DOCKERIGNORE);
     frontend::parse_dockerignore(DOCKERIGNORE, &text.unwrap_or_default())
 }
 
 /// The build's directories: the main context first, then the named contexts.
-async fn directories(shared: &Shared, caller: &SessionCaller, spec: &BuildSpec) -> Result<Vec<Directory>, Status> {
-    let own = [(String::new(), CONTEXT.to_owned())];
+async fn context_directories(
+    shared: &BuildServerState,
+    caller: &SessionCaller,
+    spec: &BuildSpec,
+) -> Result<Vec<Directory>, Status> {
+    let own = [(String::new(), CONTEXT_DIR_NAME.to_owned())];
     let additional = spec.context_dirs.iter();
     let additional =
         additional.map(|(number, directory)| (format!("{NAMED_CONTEXTS_DIR}/{number}"), directory.clone()));
@@ -344,7 +353,11 @@ async fn directories(shared: &Shared, caller: &SessionCaller, spec: &BuildSpec) 
 }
 
 /// The context files that the build needs, or `None` if unknown, e.g. because a base image may have `ONBUILD` triggers.
-async fn required_files(shared: &Shared, request: &BuildRequest, needs: &BuildRequirements) -> Option<Vec<String>> {
+async fn required_files(
+    shared: &BuildServerState,
+    request: &BuildRequest,
+    needs: &BuildRequirements,
+) -> Option<Vec<String>> {
     let files = needs
         .files
         .as_ref()
@@ -360,7 +373,11 @@ async fn required_files(shared: &Shared, request: &BuildRequest, needs: &BuildRe
 }
 
 /// The images that must be pulled from a registry.
-async fn images_to_pull(shared: &Shared, request: &BuildRequest, images: BTreeSet<String>) -> BTreeSet<String> {
+async fn images_to_pull(
+    shared: &BuildServerState,
+    request: &BuildRequest,
+    images: BTreeSet<String>,
+) -> BTreeSet<String> {
     let mut missing = BTreeSet::new();
     for image in images {
         match shared.engine.images().find(&image).await {
@@ -392,7 +409,7 @@ async fn fetch_secrets(
                 found.insert(id, response.data);
             }
             // The Dockerfile decides whether a missing secret is an error.
-            Err(status) if status.is(Code::NotFound) || status.is(Code::Unimplemented) => {}
+            Err(status) if status.has_code(Code::NotFound) || status.has_code(Code::Unimplemented) => {}
             Err(status) => return Err(status),
         }
     }

@@ -37,14 +37,14 @@ use session::Sessions;
 pub const SESSION_ID_HEADER: &str = "x-docker-expose-session-uuid";
 
 /// Maximum concurrent build context transfers; further builds wait. Each blocks a thread on its client.
-const MAX_CONTEXTS: usize = 32;
+const MAX_CONTEXT_TRANSFERS: usize = 32;
 
 /// Maximum concurrent RPCs per connection. Compose builds a project's images in parallel, with a few RPCs each.
 const MAX_CALLS: u32 = 1024;
 
 /// The BuildKit API server.
 #[derive(Debug, Clone)]
-pub struct BuildKit(Arc<Shared>);
+pub struct BuildKit(Arc<BuildServerState>);
 
 /// A progress update or the final result of a build.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,16 +59,16 @@ pub enum BuildUpdate {
 
 /// State shared by all connections.
 #[derive(Debug)]
-struct Shared {
+struct BuildServerState {
     engine: EngineHandle,
     sessions: Sessions,
     contexts: TransferSlots,
     version: String,
 }
 
-impl Shared {
+impl BuildServerState {
     /// Acquires a permit to transfer a build's files to or from the client.
-    async fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+    async fn acquire_transfer_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let permit = self.contexts.acquire().await;
         permit.map_err(|failure| Status::new(Code::Unavailable, failure.to_string()))
     }
@@ -78,8 +78,8 @@ impl BuildKit {
     /// Creates a server that builds with `engine` and reports `version` to clients.
     #[must_use]
     pub fn new(engine: EngineHandle, version: String) -> Self {
-        let contexts = TransferSlots::new(MAX_CONTEXTS);
-        Self(Arc::new(Shared {
+        let contexts = TransferSlots::new(MAX_CONTEXT_TRANSFERS);
+        Self(Arc::new(BuildServerState {
             engine,
             sessions: Sessions::new(contexts.stall_policy()),
             contexts,

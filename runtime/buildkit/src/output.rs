@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 
 use crate::caller::{SessionCaller, StreamingCall, add_metadata};
-use crate::context::{ArchiveSender, IncomingArchive, go_mode};
+use crate::context::{ArchiveSender, IncomingArchive, to_go_file_mode};
 use crate::progress::Step;
 use crate::proto::session::{DATA, ERROR, FINISH, Packet, Piece, REQUEST, STAT, Stat};
 use berth_grpc::{Code, Status};
@@ -56,7 +56,7 @@ impl Write for ChannelWriter {
 fn write_archive(engine: &EngineHandle, id: &str, feed: ArchiveSender) -> WriterTask {
     let (engine, id) = (engine.clone(), id.to_owned());
     let writer = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(feed));
-    tokio::spawn(async move { engine.images().write_files(&id, writer).await })
+    tokio::spawn(async move { engine.images().export_rootfs(&id, writer).await })
 }
 
 async fn join_writer(writing: WriterTask) -> Result<(), Status> {
@@ -208,7 +208,7 @@ fn read_archive(
         for entry in archive.entries()? {
             let mut entry = entry?;
             sender
-                .blocking_send(ArchiveItem::Entry(stat_of(&entry)?))
+                .blocking_send(ArchiveItem::Entry(tar_entry_to_stat(&entry)?))
                 .map_err(gone)?;
             if with_contents {
                 send_contents(&mut entry, &sender)?;
@@ -243,7 +243,7 @@ async fn join_archive_tasks((writing, reading): (WriterTask, ReaderTask)) -> Res
     permit.map_err(|error| Status::new(Code::Unknown, error.to_string()))
 }
 
-fn stat_of<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
+fn tar_entry_to_stat<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
     let header = entry.header();
     let path = entry.path()?;
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
@@ -251,7 +251,7 @@ fn stat_of<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
     Ok(Stat {
         // No leading `./` and no trailing slash.
         path: path.components().as_path().as_os_str().as_bytes().to_vec(),
-        mode: go_mode(header.entry_type(), header.mode()?),
+        mode: to_go_file_mode(header.entry_type(), header.mode()?),
         size: number(entry.size()),
         modified: number(header.mtime()?.saturating_mul(NANOS_PER_SECOND)),
         link: link

@@ -18,7 +18,7 @@ use crate::proto::control::{
 };
 use crate::proto::gateway::{self, BuildResult, Capability, Made, PongResponse, Reference, ReturnRequest};
 use crate::proto::health::{HealthResponse, SERVING};
-use crate::{SESSION_ID_HEADER, Shared, tunnel};
+use crate::{BuildServerState, SESSION_ID_HEADER, tunnel};
 use berth_grpc::{Code, MessageReader, OutBody, Status, streaming_response, unary_response};
 
 /// Header that identifies the build in a gateway RPC.
@@ -46,7 +46,7 @@ const MAX_JOBS: usize = 1024;
 /// One connection with its builds.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<BuildServerState>,
     jobs: Mutex<BTreeMap<String, Arc<Job>>>,
     image_source: Option<Arc<dyn berth_engine::ImageSource>>,
 }
@@ -162,12 +162,12 @@ impl Drop for JobGuard<'_> {
 }
 
 impl Connection {
-    fn with_source(&self, mut spec: crate::frontend::BuildSpec) -> crate::frontend::BuildSpec {
+    fn with_image_source(&self, mut spec: crate::frontend::BuildSpec) -> crate::frontend::BuildSpec {
         spec.request.image_source.clone_from(&self.image_source);
         spec
     }
 
-    pub(crate) fn new(shared: Arc<Shared>, image_source: Option<Arc<dyn berth_engine::ImageSource>>) -> Self {
+    pub(crate) fn new(shared: Arc<BuildServerState>, image_source: Option<Arc<dyn berth_engine::ImageSource>>) -> Self {
         Self {
             image_source,
             shared,
@@ -176,7 +176,7 @@ impl Connection {
     }
 
     /// Gets or creates the job for `reference`, because a build's RPCs may arrive in any order.
-    fn job(&self, reference: &str) -> Result<Arc<Job>, Status> {
+    fn get_or_create_job(&self, reference: &str) -> Result<Arc<Job>, Status> {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(job) = jobs.get(reference) {
             return Ok(Arc::clone(job));
@@ -224,7 +224,7 @@ impl Connection {
         let guard = JobGuard {
             connection: self,
             reference: &request.reference,
-            job: self.job(&request.reference)?,
+            job: self.get_or_create_job(&request.reference)?,
         };
         check_supported(request.definition.as_ref(), &request.frontend)?;
         let plan = SolveOptions::new(&request)?;
@@ -236,7 +236,7 @@ impl Connection {
             Some(
                 guard
                     .job
-                    .build(&self.shared, &plan.session, self.with_source(spec))
+                    .build(&self.shared, &plan.session, self.with_image_source(spec))
                     .await?,
             )
         };
@@ -254,7 +254,7 @@ impl Connection {
 
     fn status(&self, request: Result<StatusRequest, Status>) -> Result<mpsc::Receiver<StatusResponse>, Status> {
         let reference = request?.reference;
-        let job = self.job(&reference)?;
+        let job = self.get_or_create_job(&reference)?;
         let updates = job.progress.subscribe();
         if job.progress.is_closed() {
             self.remove_job(&reference);
@@ -309,7 +309,7 @@ impl Connection {
     }
 
     async fn ping(&self, build: &str) -> Result<PongResponse, Status> {
-        self.job(build)?.plan().await?;
+        self.get_or_create_job(build)?.wait_for_solve_options().await?;
         let capabilities = CAPABILITIES.map(|id| Capability {
             id: id.to_owned(),
             enabled: true,
@@ -327,16 +327,17 @@ impl Connection {
         request: Result<gateway::SolveRequest, Status>,
     ) -> Result<gateway::SolveResponse, Status> {
         let request = request?;
-        let job = self.job(build)?;
+        let job = self.get_or_create_job(build)?;
         if let Err(error) = check_supported(request.definition.as_ref(), &request.frontend) {
             // The build cannot succeed, so also fail the `Solve` call that started it.
             job.set_result(Err(error.clone()));
             return Err(error);
         }
-        let plan = job.plan().await?;
+        let plan = job.wait_for_solve_options().await?;
         let built = async {
             let spec = frontend::parse_options(&request.options, &plan.names, &input_images(&request.inputs)?)?;
-            job.build(&self.shared, &plan.session, self.with_source(spec)).await
+            job.build(&self.shared, &plan.session, self.with_image_source(spec))
+                .await
         };
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {
@@ -359,7 +360,7 @@ impl Connection {
             Some(error) => Err(error.into()),
             None => Ok(id.filter(|id| !id.is_empty())),
         };
-        self.job(build)?.set_result(returned);
+        self.get_or_create_job(build)?.set_result(returned);
         Ok(Empty {})
     }
 }

@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
 
-use crate::Shared;
+use crate::BuildServerState;
 use crate::proto::session::Piece;
 use berth_grpc::MessageReader;
 
@@ -16,7 +16,11 @@ use berth_grpc::MessageReader;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs the tunnelled session `id` until either side closes it.
-pub(crate) fn open(shared: Arc<Shared>, id: String, mut messages: MessageReader<Incoming>) -> mpsc::Receiver<Piece> {
+pub(crate) fn open(
+    shared: Arc<BuildServerState>,
+    id: String,
+    mut messages: MessageReader<Incoming>,
+) -> mpsc::Receiver<Piece> {
     let (sender, chunks) = mpsc::channel(1);
     let (ours, theirs) = duplex(BUFFER_BYTES);
     let (mut from, mut to) = split(ours);

@@ -3,10 +3,10 @@
 use berth_scheduler::{Placement, fence, is_superseded, keys};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 
-use crate::keyspace::SERVICES;
+use crate::keyspace::SERVICES_PREFIX;
 use crate::network::{Body, RequestOrigin, Response};
 use crate::process::{set_with_ttl, unconditional_txn};
-use crate::world::{Wake, World};
+use crate::world::{DaemonEvent, World};
 
 /// TTL of the announcer's lease.
 const LEASE_TTL_SECS: u64 = 30;
@@ -37,7 +37,7 @@ fn set_with_lease(key: String, value: String, host: usize) -> Write {
 
 impl World {
     pub(crate) fn acquire_announcer_lease(&mut self, host: usize) {
-        let marker_key = keys::of("registrations", &self.hosts[host].document.id);
+        let marker_key = keys::document_key("registrations", &self.hosts[host].document.id);
         let process = self.process(host);
         process.announcer.pending += 1;
         let writes = vec![
@@ -49,7 +49,7 @@ impl World {
 
     pub(crate) fn renew_announcer_lease(&mut self, host: usize) {
         self.check_announcer_lease(host);
-        self.wake(host, RENEWAL_INTERVAL_MS, Wake::RenewAnnouncer);
+        self.wake(host, RENEWAL_INTERVAL_MS, DaemonEvent::RenewAnnouncer);
     }
 
     fn check_announcer_lease(&mut self, host: usize) {
@@ -108,7 +108,7 @@ impl World {
             if stored == placement.as_ref().map(|placement| &placement.generation) {
                 continue;
             }
-            let key = format!("{SERVICES}{id}/{name}");
+            let key = format!("{SERVICES_PREFIX}{id}/{name}");
             let mut conditions = vec![Condition {
                 key: lease_key(host),
                 prev_value: Some(process.lease.clone()),

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use berth_scheduler::{
-    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, keys, move_order, rebalance, retire, submit, withdraw,
+    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, force_remove_container, keys, move_order, rebalance,
+    submit, withdraw_request,
 };
 use berth_wire::cluster::{Availability, HostSettings};
 use berth_wire::transaction::Write;
@@ -37,7 +38,7 @@ pub(crate) struct Expectation {
     since: u64,
 }
 
-fn rule(text: &str) -> Rule {
+fn parse_rule(text: &str) -> Rule {
     Rule::parse(text).expect("a rule")
 }
 
@@ -124,7 +125,7 @@ impl World {
         request.image.id = format!("i{}", self.rng.u32(..2));
         self.add_image(host, &request.image.id);
         if in_large_group {
-            colocation(&mut request, state, LocalResource::Network("large".to_owned()));
+            add_colocation_constraint(&mut request, state, LocalResource::Network("large".to_owned()));
         } else {
             self.randomize_requirements(&mut request, &mut expectation);
             self.randomize_colocation(&mut request, &mut expectation, state);
@@ -150,22 +151,22 @@ impl World {
         }
         match self.rng.u32(..20) {
             0..3 => expectation.disk = Some(["ssd", "hdd"][self.rng.usize(..2)]),
-            3 => request.constraints.push(rule("disk==~ssd")),
-            4 => request.affinities.push(rule("container==n0")),
+            3 => request.constraints.push(parse_rule("disk==~ssd")),
+            4 => request.affinities.push(parse_rule("container==n0")),
             5 => request.reschedule = ReschedulePolicy::Always,
             6 => request.reschedule = ReschedulePolicy::Never,
             _ => {}
         }
         request
             .constraints
-            .extend(expectation.disk.map(|disk| rule(&format!("disk=={disk}"))));
+            .extend(expectation.disk.map(|disk| parse_rule(&format!("disk=={disk}"))));
     }
 
     fn randomize_colocation(&mut self, request: &mut Request, expectation: &mut Expectation, state: &State) {
         let networks = if self.scenario.is_large { 60 } else { 2 };
         let kind = self.rng.u32(..20);
         if kind < 6 {
-            colocation(
+            add_colocation_constraint(
                 request,
                 state,
                 LocalResource::Network(format!("net{}", self.rng.u32(..networks))),
@@ -177,12 +178,12 @@ impl World {
                 .get(&id)
                 .is_some_and(|container| container.is_settled());
             if is_created && !self.expectations[&id].has_anti_affinity {
-                colocation(request, state, LocalResource::Container(id));
+                add_colocation_constraint(request, state, LocalResource::Container(id));
             }
         } else if kind < 10 {
             expectation.has_anti_affinity = true;
             request.create = serde_json::json!({"Labels": {"apart": "yes"}});
-            request.affinities.push(rule("apart!=yes"));
+            request.affinities.push(parse_rule("apart!=yes"));
         }
         if self.chance(8) {
             request.requirements.bound = Some("volume data".to_owned());
@@ -190,7 +191,7 @@ impl World {
     }
 
     /// Like `docker run`, polls until the container is created and then starts it.
-    pub(crate) fn poll(&mut self, id: &str) {
+    pub(crate) fn start_when_created(&mut self, id: &str) {
         let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
         let (origin_host, waited) = (expectation.origin_host, self.now - expectation.since);
         let created = state.containers.get(id).filter(|container| container.is_settled());
@@ -202,7 +203,7 @@ impl World {
         } else if waited > CLIENT_TIMEOUT {
             self.record("withdrawals", id);
             self.expectation(id).may_be_gone = true;
-            self.write(origin_host, RequestOrigin::Other, withdraw(id));
+            self.write(origin_host, RequestOrigin::Other, withdraw_request(id));
         } else if !state.rejections.contains_key(id) {
             self.schedule_event(100 + waited / 2, Event::Poll(id.to_owned()));
         }
@@ -231,7 +232,7 @@ impl World {
             return self.write(
                 origin_host,
                 RequestOrigin::Other,
-                retire(state, &id, false).expect("a container"),
+                force_remove_container(state, &id, false).expect("a container"),
             );
         }
         self.record(
@@ -251,7 +252,7 @@ impl World {
         let (host, availability) = match closed {
             Some((host, _)) if self.chance(50) => (host.clone(), Availability::Active),
             Some(_) | None => (
-                format!("h{}", self.busy_host()),
+                format!("h{}", self.pick_fault_target()),
                 if self.chance(80) {
                     Availability::Drain
                 } else {
@@ -271,7 +272,7 @@ impl World {
         self.write(
             origin_host,
             RequestOrigin::Other,
-            unconditional_txn(vec![Write::set(keys::of("settings", host), text)]),
+            unconditional_txn(vec![Write::set(keys::document_key("settings", host), text)]),
         );
     }
 
@@ -291,7 +292,7 @@ impl World {
 }
 
 /// Adds a colocation constraint to a request and pins it to the host where the receiving host sees the shared resource.
-fn colocation(request: &mut Request, state: &State, tie: LocalResource) {
+fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalResource) {
     let users = state.containers.iter().filter(|(id, container)| {
         let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);
         is_named

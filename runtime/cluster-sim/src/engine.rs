@@ -9,7 +9,7 @@ use berth_scheduler::{
 
 use crate::network::{RequestOrigin, Response};
 use crate::process::RETRY_INTERVAL;
-use crate::world::{Host, Wake, World};
+use crate::world::{DaemonEvent, Host, World};
 
 /// A step in progress, with the container's state from when it started.
 #[derive(Debug)]
@@ -71,10 +71,10 @@ impl World {
                 self.rng.u64(5..80)
             }
         };
-        if self.fails(self.scenario.message_fault_percent) {
+        if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..10_000);
         }
-        self.wake(host, delay, Wake::Done(id.to_owned()));
+        self.wake(host, delay, DaemonEvent::Done(id.to_owned()));
         Some(step)
     }
 
@@ -85,7 +85,7 @@ impl World {
             20
         };
         let delay = self.rng.u64(max_delay / 2..max_delay);
-        self.wake(host, delay, Wake::Done(id));
+        self.wake(host, delay, DaemonEvent::Done(id));
     }
 
     pub(crate) fn finish_task(&mut self, host: usize, id: &str) {
@@ -99,7 +99,8 @@ impl World {
         let (container, Some(step)) = (&task.container, &task.step) else {
             return;
         };
-        let works = self.now >= self.hosts[host].broken_until && !self.fails(self.scenario.step_failure_percent);
+        let works =
+            self.now >= self.hosts[host].broken_until && !self.should_inject_fault(self.scenario.step_failure_percent);
         let image = container.request.as_ref().map_or("", |request| &request.image.id);
         let is_done = match step {
             ReconcileStep::Write(_) | ReconcileStep::Release(_) | ReconcileStep::Confirm(_) => true,
@@ -120,8 +121,8 @@ impl World {
                 self.stop(host, id);
                 true
             }
-            ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => works && self.fetch(host, image),
-            ReconcileStep::Create => works && self.fetch(host, image) && self.create(host, id, container),
+            ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => works && self.fetch_image(host, image),
+            ReconcileStep::Create => works && self.fetch_image(host, image) && self.create(host, id, container),
             ReconcileStep::Start => works && self.start(host, id),
             ReconcileStep::Remove => {
                 self.stop(host, id);
@@ -151,7 +152,7 @@ impl World {
 
     /// Fetches an image from a live host. Once fault injection stops, a registry has it too; otherwise an
     /// image held only by a lost host would be unrecoverable.
-    fn fetch(&mut self, host: usize, image: &str) -> bool {
+    fn fetch_image(&mut self, host: usize, image: &str) -> bool {
         let is_up = |host: &&Host| host.process.is_some() && self.now >= host.partitioned_until;
         let mut others = self.hosts.iter().filter(is_up);
         let is_available = self.hosts[host].local.images.contains(image)
@@ -166,7 +167,7 @@ impl World {
     pub(crate) fn add_image(&mut self, host: usize, image: &str) {
         if self.hosts[host].local.images.insert(image.to_owned()) {
             let delay = self.rng.u64(10..700);
-            self.wake(host, delay, Wake::Publish);
+            self.wake(host, delay, DaemonEvent::Publish);
         }
     }
 
@@ -195,15 +196,15 @@ impl World {
         true
     }
 
-    fn observed(&mut self, host: usize, id: &str) -> Option<&mut ContainerStatus> {
+    fn observed_status_mut(&mut self, host: usize, id: &str) -> Option<&mut ContainerStatus> {
         self.hosts[host].local.instances.get_mut(id)?.observed.as_mut()
     }
 
     pub(crate) fn start(&mut self, host: usize, id: &str) -> bool {
-        if self.observed(host, id).is_none() || !self.launch(host, id) {
+        if self.observed_status_mut(host, id).is_none() || !self.launch(host, id) {
             return false;
         }
-        self.observed(host, id).expect("an instance").run_state = RunState::Running;
+        self.observed_status_mut(host, id).expect("an instance").run_state = RunState::Running;
         self.record_check(self.check_ports(host, id));
         true
     }
@@ -212,7 +213,7 @@ impl World {
         self.hosts[host].waiting.remove(id);
         self.hosts[host].running.remove(id);
         if let Some(observed) = self
-            .observed(host, id)
+            .observed_status_mut(host, id)
             .filter(|observed| observed.run_state == RunState::Running)
         {
             observed.run_state = RunState::Ended;

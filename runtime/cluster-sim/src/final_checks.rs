@@ -3,7 +3,7 @@
 use berth_scheduler::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
 
-use crate::invariants::{CheckResult, group_of, is_pinned, require};
+use crate::invariants::{CheckResult, colocation_group, is_pinned, require};
 use crate::world::{World, host_index};
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
             let is_explained = !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
             return require(is_explained, 6, || format!("{id} is gone without a rejection"));
         };
-        let group = group_of(state, id);
+        let group = colocation_group(state, id);
         let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
         let reports = group.iter().filter_map(|(_, entry)| entry.report.as_ref());
         // A backup may contain the one-minute lease of a host that shut down gracefully. A handover from that

@@ -8,7 +8,7 @@ use berth_scheduler::{Container, LocalResource, ReconcileStep, ReschedulePolicy,
 use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::transaction::Transaction;
 
-use crate::keyspace::SERVICES;
+use crate::keyspace::SERVICES_PREFIX;
 use crate::network::{Message, RequestOrigin};
 use crate::process::lease_value;
 use crate::world::{World, host_index};
@@ -50,7 +50,7 @@ pub(crate) fn is_pinned(container: &Container) -> bool {
 }
 
 /// A container's colocation group: itself and every created container that shares a resource with it, transitively.
-pub(crate) fn group_of<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a Container)> {
+pub(crate) fn colocation_group<'a>(state: &'a State, id: &'a str) -> Vec<(&'a str, &'a Container)> {
     let mut group: Vec<_> = state.containers.get(id).map(|entry| (id, entry)).into_iter().collect();
     let (mut ties, mut next) = (BTreeSet::new(), 0);
     while next < group.len() {
@@ -171,7 +171,7 @@ impl World {
         let mut ids = BTreeSet::new();
         for key in changed {
             let path = key.strip_prefix(DIRECTORY).unwrap_or(key);
-            if let Some(rest) = path.strip_prefix("/containers/").or(path.strip_prefix(SERVICES)) {
+            if let Some(rest) = path.strip_prefix("/containers/").or(path.strip_prefix(SERVICES_PREFIX)) {
                 ids.extend(rest.split('/').next());
             } else if let Some(rest) = path.strip_prefix("/evictions/") {
                 ids.extend(rest.split('.').nth(1));
@@ -216,7 +216,7 @@ impl World {
             return self.count("rejections");
         }
         self.count("gone with a removed host");
-        let group = group_of(&message.view, id);
+        let group = colocation_group(&message.view, id);
         let is_left = group
             .iter()
             .any(|(_, entry)| entry.host().is_some_and(|host| !before.hosts.contains_key(host)));
@@ -233,7 +233,7 @@ impl World {
     fn on_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
         let old = &before.containers[id];
         if !self.is_restored() && !old.is_handing_over() {
-            self.record_check(self.check_fit(before, id, new));
+            self.record_check(self.check_placement_constraints(before, id, new));
         }
         let (Some(from), Some(to)) = (old.host(), new.host()) else {
             return self.count("placements");
@@ -293,7 +293,7 @@ impl World {
     }
 
     /// Checks the hard placement constraints independently of the scheduler's own accounting.
-    fn check_fit(&self, before: &State, id: &str, new: &Container) -> CheckResult {
+    fn check_placement_constraints(&self, before: &State, id: &str, new: &Container) -> CheckResult {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let host = new.host().expect("a placement");
         let machine = &self.hosts[host_index(host)];
@@ -339,7 +339,7 @@ impl World {
 /// Whether the scheduler's view justifies moving a container off a host that still holds its lease.
 fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
     let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
-    let mut group = group_of(view, id).into_iter();
+    let mut group = colocation_group(view, id).into_iter();
     is_drained
         || group.any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
 }

@@ -25,7 +25,7 @@ impl World {
     }
 
     /// A container's fencing deadline, as computed by the host's daemon.
-    fn deadline(&mut self, host: usize, id: &str) -> Duration {
+    fn fencing_deadline(&mut self, host: usize, id: &str) -> Duration {
         let machine = &mut self.hosts[host];
         let (Some(process), Some(instance)) = (&mut machine.process, machine.local.instances.get(id)) else {
             return Duration::ZERO;
@@ -42,7 +42,7 @@ impl World {
     /// Starts a container's process, unless its fencing deadline has passed.
     pub(crate) fn launch(&mut self, host: usize, id: &str) -> bool {
         if self.is_at_most_once(id) {
-            let deadline = self.deadline(host, id);
+            let deadline = self.fencing_deadline(host, id);
             if deadline <= self.clock(host) {
                 return false;
             }
@@ -73,7 +73,7 @@ impl World {
         let running = self.hosts[host].running.iter();
         let singles: Vec<String> = running.filter(|id| self.is_at_most_once(id)).cloned().collect();
         for id in singles {
-            let deadline = self.deadline(host, &id);
+            let deadline = self.fencing_deadline(host, &id);
             self.set_deadline(host, &id, deadline);
         }
         if !self.hosts[host].waiting.is_empty() {

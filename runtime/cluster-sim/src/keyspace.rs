@@ -9,7 +9,7 @@ use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
 /// Key prefix for registrations: `/services/ID/HOST` holds the instance's generation.
-pub(crate) const SERVICES: &str = "/services/";
+pub(crate) const SERVICES_PREFIX: &str = "/services/";
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Keyspace {
@@ -29,11 +29,11 @@ pub(crate) struct Keyspace {
     pub(crate) registered_by: BTreeMap<String, BTreeSet<String>>,
 }
 
-fn key(text: &str) -> Key {
+fn parse_key(text: &str) -> Key {
     Key::parse(text).expect("a key")
 }
 
-fn text(bytes: &[u8]) -> &str {
+fn as_utf8(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("text")
 }
 
@@ -45,9 +45,9 @@ fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
 }
 
 /// Converts a transaction to a store command, as the HTTP API does.
-pub(crate) fn command(transaction: &Transaction) -> Kind {
+pub(crate) fn transaction_command(transaction: &Transaction) -> Kind {
     let conditions = transaction.conditions.iter().map(|entry| Requirement {
-        key: key(&entry.key),
+        key: parse_key(&entry.key),
         exists: entry.prev_exist,
         condition: condition(entry.prev_value.as_ref(), entry.prev_index),
     });
@@ -55,11 +55,11 @@ pub(crate) fn command(transaction: &Transaction) -> Kind {
         Write::Set(set) => Kind::Set(Put {
             ttl: set.ttl,
             refresh: set.refresh,
-            lease: set.lease.as_deref().map(key),
-            ..Put::file(key(&set.key), set.value.as_bytes())
+            lease: set.lease.as_deref().map(parse_key),
+            ..Put::file(parse_key(&set.key), set.value.as_bytes())
         }),
         Write::Delete(delete) => Kind::Delete {
-            key: key(&delete.key),
+            key: parse_key(&delete.key),
             dir: delete.dir,
             recursive: delete.recursive,
         },
@@ -71,21 +71,21 @@ pub(crate) fn command(transaction: &Transaction) -> Kind {
 }
 
 /// The command that renews a lease if it has this value.
-pub(crate) fn renewal(lease: &str, value: &String, seconds: u64) -> Kind {
+pub(crate) fn lease_renewal_command(lease: &str, value: &String, seconds: u64) -> Kind {
     let put = Put {
         ttl: Some(seconds),
         refresh: true,
-        ..Put::file(key(lease), &[][..])
+        ..Put::file(parse_key(lease), &[][..])
     };
     Kind::CompareAndSwap(put, condition(Some(value), None))
 }
 
-fn list(node: &NodeView, state: &mut State) {
+fn apply_listing(node: &NodeView, state: &mut State) {
     if let Some(value) = &node.value {
-        state.apply(text(node.key.as_bytes()), Some(text(value)), node.modified);
+        state.apply(as_utf8(node.key.as_bytes()), Some(as_utf8(value)), node.modified);
     }
     for child in &node.nodes {
-        list(child, state);
+        apply_listing(child, state);
     }
 }
 
@@ -94,7 +94,7 @@ impl Keyspace {
         self.store.index()
     }
 
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn has_expired_keys(&self) -> bool {
         self.store.next_deadline().is_some_and(|due| due < self.time)
     }
 
@@ -104,8 +104,11 @@ impl Keyspace {
         let applied = self.store.apply(&Command { cluster_ms, kind }).ok()?;
         let mut changed = Vec::new();
         for event in applied.events.iter().filter(|event| !event.refresh) {
-            let (key, value) = (text(event.node.key.as_bytes()), event.node.value.as_deref().map(text));
-            if let Some((id, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
+            let (key, value) = (
+                as_utf8(event.node.key.as_bytes()),
+                event.node.value.as_deref().map(as_utf8),
+            );
+            if let Some((id, host)) = key.strip_prefix(SERVICES_PREFIX).and_then(|rest| rest.split_once('/')) {
                 self.register(id, host, value);
             } else if key.starts_with(DIRECTORY) {
                 let mut state = State::clone(&self.head);
@@ -139,7 +142,7 @@ impl Keyspace {
     }
 
     /// The state at `position`, or `None` if it is no longer in the history.
-    pub(crate) fn version(&self, position: usize) -> Option<&Rc<State>> {
+    pub(crate) fn state_at(&self, position: usize) -> Option<&Rc<State>> {
         let back = self.position.checked_sub(position)?;
         self.versions.get(self.versions.len().checked_sub(back + 1)?)
     }
@@ -147,8 +150,8 @@ impl Keyspace {
     /// Builds the state from a recursive read of the cluster directory.
     pub(crate) fn read_full_state(&self) -> State {
         let mut state = State::default();
-        if let Ok(directory) = self.store.view().get(&key(DIRECTORY), true) {
-            list(&directory, &mut state);
+        if let Ok(directory) = self.store.view().get(&parse_key(DIRECTORY), true) {
+            apply_listing(&directory, &mut state);
         }
         state
     }

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::network::{Message, RequestOrigin};
 use crate::process::unconditional_txn;
-use crate::world::{Event, Wake, World, host_index};
+use crate::world::{DaemonEvent, Event, World, host_index};
 
 /// Simulation parameters derived from the seed. Rates are in percent.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl World {
             20..55 if self.scenario.has_backups => self.back_up_or_restore(),
             _ => {
                 for _ in 0..self.scenario.burst {
-                    let host = self.busy_host();
+                    let host = self.pick_fault_target();
                     self.inject_host_fault(host);
                 }
             }
@@ -96,7 +96,7 @@ impl World {
     }
 
     /// Picks a random container's host or the scheduler's host, falling back to any host.
-    pub(crate) fn busy_host(&mut self) -> usize {
+    pub(crate) fn pick_fault_target(&mut self) -> usize {
         let state = &self.keyspace.head;
         let host = if self.rng.usize(..5 * self.scenario.burst) == 0 {
             state.scheduler.as_ref().map(|role| role.host.as_str())
@@ -110,7 +110,7 @@ impl World {
     /// Provokes races that chance rarely produces: right after a move, the old host returns or one of the two
     /// hosts fails.
     pub(crate) fn inject_move_fault(&mut self, from: usize, to: usize) {
-        if !self.fails(self.scenario.move_fault_percent) {
+        if !self.should_inject_fault(self.scenario.move_fault_percent) {
             return;
         }
         let max_delay = [10, 150][self.rng.usize(..2)];
@@ -123,7 +123,7 @@ impl World {
             _ => {
                 self.hosts[from].partitioned_until = self.now;
                 self.schedule_event(delay, Event::Boot(from));
-                self.wake(from, delay, Wake::ReacquireLease);
+                self.wake(from, delay, DaemonEvent::ReacquireLease);
             }
         }
     }
@@ -132,7 +132,7 @@ impl World {
     pub(crate) fn inject_announcer_race(&mut self, message: &Message, host: usize) {
         if message.purpose == RequestOrigin::Scheduler
             && self.hosts[host].process.is_some()
-            && self.fails(self.scenario.move_fault_percent)
+            && self.should_inject_fault(self.scenario.move_fault_percent)
         {
             self.hosts[host].partitioned_until = self.now;
             self.process(host).announcer.paused_until = 0;
@@ -231,7 +231,7 @@ impl World {
             self.write(
                 origin_host,
                 RequestOrigin::Other,
-                unconditional_txn(vec![Write::delete(keys::of("hosts", &id))]),
+                unconditional_txn(vec![Write::delete(keys::document_key("hosts", &id))]),
             );
         } else if self.scenario.has_operator {
             let host = format!("h{}", self.rng.usize(..self.hosts.len()));

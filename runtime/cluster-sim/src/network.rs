@@ -7,8 +7,8 @@ use berth_store::Kind;
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
-use crate::keyspace::{SERVICES, command, renewal};
-use crate::world::{Event, Wake, World, host_index};
+use crate::keyspace::{SERVICES_PREFIX, lease_renewal_command, transaction_command};
+use crate::world::{DaemonEvent, Event, World, host_index};
 
 /// Milliseconds after which a sender gives up waiting.
 const TIMEOUT: u64 = 2_000;
@@ -55,7 +55,7 @@ pub(crate) struct Message {
     epoch: u64,
 }
 
-fn describe(transaction: &Transaction) -> String {
+fn describe_transaction(transaction: &Transaction) -> String {
     let writes = transaction.writes.iter().map(|write| match write {
         Write::Set(set) if set.key.ends_with("/request") || set.key.contains("/status/") => set.key.clone(),
         Write::Set(set) => format!("{}={}", set.key, set.value),
@@ -83,23 +83,23 @@ impl World {
             epoch: self.keyspace.epoch,
         });
         let flaky = self.scenario.message_fault_percent;
-        if self.now < self.hosts[host].partitioned_until || self.fails(flaky) {
+        if self.now < self.hosts[host].partitioned_until || self.should_inject_fault(flaky) {
             self.count("requests lost");
-            return self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
+            return self.wake(host, TIMEOUT, DaemonEvent::Response(purpose, Response::Unknown));
         }
-        if self.fails(flaky) {
+        if self.should_inject_fault(flaky) {
             self.count("requests duplicated");
             let delay = self.fault_duration(1..12_000);
             self.schedule_event(delay, Event::Arrive(Rc::clone(&message), false));
         }
         let mut delay = self.rng.u64(1..8);
-        if self.fails(flaky) {
+        if self.should_inject_fault(flaky) {
             self.count("requests late");
             let max_delay = [300, 3_000, 14_000][self.rng.usize(..3)];
             delay += self.fault_duration(1..max_delay);
         }
         if delay >= TIMEOUT {
-            self.wake(host, TIMEOUT, Wake::Response(purpose, Response::Unknown));
+            self.wake(host, TIMEOUT, DaemonEvent::Response(purpose, Response::Unknown));
         }
         self.schedule_event(delay, Event::Arrive(message, delay < TIMEOUT));
     }
@@ -117,24 +117,24 @@ impl World {
         let mut delay = self.rng.u64(1..8);
         if !is_accepted
             || self.now < self.hosts[message.host].partitioned_until
-            || self.fails(self.scenario.message_fault_percent)
+            || self.should_inject_fault(self.scenario.message_fault_percent)
         {
             self.count("responses lost");
             (response, delay) = (Response::Unknown, TIMEOUT);
-        } else if self.fails(self.scenario.message_fault_percent) {
+        } else if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..TIMEOUT);
         }
-        let wake = Wake::Response(message.purpose.clone(), response);
+        let wake = DaemonEvent::Response(message.purpose.clone(), response);
         self.schedule_event(delay, Event::Wake(message.host, message.process, wake));
     }
 
     fn apply_request(&mut self, message: &Message) -> Response {
         let before = Rc::clone(&self.keyspace.head);
         let kind = match (&message.body, self.injected_bug) {
-            (Body::Renewal(key, value, seconds), _) => renewal(key, value, *seconds),
-            (Body::Transaction(transaction), None) => command(transaction),
+            (Body::Renewal(key, value, seconds), _) => lease_renewal_command(key, value, *seconds),
+            (Body::Transaction(transaction), None) => transaction_command(transaction),
             (Body::Transaction(transaction), Some(injected_bug)) => {
-                command(&injected_bug.strip_conditions(&message.purpose, transaction))
+                transaction_command(&injected_bug.strip_conditions(&message.purpose, transaction))
             }
         };
         let changed = self.keyspace.apply(kind);
@@ -146,7 +146,7 @@ impl World {
             };
             self.count(label);
             let (host, purpose) = (message.host, &message.purpose);
-            self.trace_line(|| format!("{label}: h{host} {purpose:?} {}", describe(transaction)));
+            self.trace_line(|| format!("{label}: h{host} {purpose:?} {}", describe_transaction(transaction)));
         }
         let Some(changed) = changed else {
             return Response::Rejected;
@@ -160,7 +160,7 @@ impl World {
 
     /// Expires keys like the Raft leader, which proposes a tick as soon as a TTL runs out.
     pub(crate) fn expire(&mut self) {
-        while self.keyspace.is_due() {
+        while self.keyspace.has_expired_keys() {
             let before = Rc::clone(&self.keyspace.head);
             let changed = self.keyspace.apply(Kind::Tick).unwrap_or_default();
             self.trace_line(|| format!("expired: {}", changed.join(" ")));
@@ -173,7 +173,7 @@ impl World {
     fn notify_watchers(&mut self, before: &State, changed: &[String]) {
         let head = Rc::clone(&self.keyspace.head);
         for key in changed {
-            if let Some((_, host)) = key.strip_prefix(SERVICES).and_then(|rest| rest.split_once('/')) {
+            if let Some((_, host)) = key.strip_prefix(SERVICES_PREFIX).and_then(|rest| rest.split_once('/')) {
                 self.schedule_poll(host_index(host), 5);
             }
             let Some(path) = key.strip_prefix(DIRECTORY) else {

@@ -9,9 +9,9 @@ use berth_wire::transaction::{SetWrite, Transaction, Write};
 
 use crate::announcer::Announcer;
 use crate::engine::Task;
-use crate::keyspace::command;
+use crate::keyspace::transaction_command;
 use crate::network::{Body, RequestOrigin, Response};
-use crate::world::{Wake, World};
+use crate::world::{DaemonEvent, World};
 
 /// TTL of a host lease, and of a lease with the value [`AWAY`].
 pub(crate) const LEASE_TTL_SECS: u64 = 9;
@@ -70,9 +70,11 @@ impl World {
     pub(crate) fn join(&mut self, host: usize) {
         let document = &self.hosts[host].document;
         let text = serde_json::to_string(document).expect("a document");
-        let write = Write::set(keys::of("hosts", &document.id), text);
-        self.keyspace
-            .apply(command(&unconditional_txn(vec![write, self.status(host)])));
+        let write = Write::set(keys::document_key("hosts", &document.id), text);
+        self.keyspace.apply(transaction_command(&unconditional_txn(vec![
+            write,
+            self.host_status_write(host),
+        ])));
         self.start_process(host);
     }
 
@@ -110,8 +112,8 @@ impl World {
         self.set_lease(host, false);
         self.acquire_announcer_lease(host);
         let delay = self.rng.u64(1_000..RENEWAL_INTERVAL_MS);
-        self.wake(host, delay, Wake::Renew);
-        self.wake(host, delay * 3, Wake::RenewAnnouncer);
+        self.wake(host, delay, DaemonEvent::Renew);
+        self.wake(host, delay * 3, DaemonEvent::RenewAnnouncer);
     }
 
     /// Kills a host's daemon. Each step in progress randomly completes or is lost.
@@ -131,7 +133,7 @@ impl World {
     }
 
     pub(crate) fn set_lease(&mut self, host: usize, is_away: bool) {
-        let key = keys::of("leases", &self.hosts[host].document.id);
+        let key = keys::document_key("leases", &self.hosts[host].document.id);
         if is_away {
             return self.write(
                 host,
@@ -148,7 +150,10 @@ impl World {
     }
 
     fn renew_lease(&mut self, host: usize) {
-        let (key, now) = (keys::of("leases", &self.hosts[host].document.id), self.clock(host));
+        let (key, now) = (
+            keys::document_key("leases", &self.hosts[host].document.id),
+            self.clock(host),
+        );
         let process = self.process(host);
         let (write, lease) = (
             process.lease_clock.start_write(&process.state, now),
@@ -168,7 +173,7 @@ impl World {
         self.send(host, RequestOrigin::Lease(write), body);
     }
 
-    pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: Wake) {
+    pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: DaemonEvent) {
         let machine = &self.hosts[host];
         if machine.process.as_ref().is_none_or(|process| process.number != number) {
             return;
@@ -177,19 +182,19 @@ impl World {
             return self.wake(host, machine.paused_until - self.now, wake);
         }
         match wake {
-            Wake::Renew => {
+            DaemonEvent::Renew => {
                 self.renew_lease(host);
-                self.wake(host, RENEWAL_INTERVAL_MS, Wake::Renew);
-                self.publish(host);
+                self.wake(host, RENEWAL_INTERVAL_MS, DaemonEvent::Renew);
+                self.publish_host_status(host);
                 self.notify(host);
             }
-            Wake::ReacquireLease => self.set_lease(host, false),
-            Wake::RenewAnnouncer => self.renew_announcer_lease(host),
-            Wake::AdvanceWatch => self.advance_watch(host),
-            Wake::Poll => self.run_control_loops(host),
-            Wake::Publish => self.publish(host),
-            Wake::Done(id) => self.finish_task(host, &id),
-            Wake::Response(purpose, response) => self.receive(host, purpose, response),
+            DaemonEvent::ReacquireLease => self.set_lease(host, false),
+            DaemonEvent::RenewAnnouncer => self.renew_announcer_lease(host),
+            DaemonEvent::AdvanceWatch => self.advance_watch(host),
+            DaemonEvent::Poll => self.run_control_loops(host),
+            DaemonEvent::Publish => self.publish_host_status(host),
+            DaemonEvent::Done(id) => self.finish_task(host, &id),
+            DaemonEvent::Response(purpose, response) => self.receive(host, purpose, response),
         }
     }
 
@@ -209,24 +214,28 @@ impl World {
         }
     }
 
-    fn status(&self, host: usize) -> Write {
+    fn host_status_write(&self, host: usize) -> Write {
         let machine = &self.hosts[host];
         let mut status = HostStatus::default();
         let images = machine.local.images.iter();
         status.inventory.images = images.map(|id| (id.clone(), Vec::new())).collect();
         status.inventory.reserved.memory = machine.local_reserved_memory;
         let text = serde_json::to_string(&status).expect("a status");
-        Write::set(keys::of("status", &machine.document.id), text)
+        Write::set(keys::document_key("status", &machine.document.id), text)
     }
 
     /// Publishes the host's images if the stored status differs: a delayed write or a restore may have left
     /// an older one.
-    fn publish(&mut self, host: usize) {
+    fn publish_host_status(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");
         let status = process.state.status.get(&machine.document.id);
         if status.is_some_and(|status| status.inventory.images.len() != machine.local.images.len()) {
-            self.write(host, RequestOrigin::Other, unconditional_txn(vec![self.status(host)]));
+            self.write(
+                host,
+                RequestOrigin::Other,
+                unconditional_txn(vec![self.host_status_write(host)]),
+            );
         }
     }
 
@@ -240,10 +249,10 @@ impl World {
             return;
         }
         let mut delay = self.rng.u64(1..self.scenario.max_watch_lag_ms);
-        if self.fails(self.scenario.message_fault_percent) {
+        if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..1_500);
         }
-        self.wake(host, delay, Wake::AdvanceWatch);
+        self.wake(host, delay, DaemonEvent::AdvanceWatch);
     }
 
     /// Applies some of the pending watch events, possibly stopping mid-transaction. Reloads the full state
@@ -252,18 +261,18 @@ impl World {
         let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
         let seen = self.process(host).watch_position;
         let next = seen.filter(|seen| seen.1 == epoch).map(|(position, _)| position + 1);
-        let next = next.filter(|next| self.keyspace.version(*next).is_some());
+        let next = next.filter(|next| self.keyspace.state_at(*next).is_some());
         let machine = &self.hosts[host];
         let quorum = if next.is_none() { self.quorum_at } else { 0 };
         let possible = machine.partitioned_until.max(machine.watch_stalled_until).max(quorum);
         if self.now < possible {
-            return self.wake(host, possible - self.now, Wake::AdvanceWatch);
+            return self.wake(host, possible - self.now, DaemonEvent::AdvanceWatch);
         }
         let position = match next {
             Some(next) if self.chance(self.scenario.partial_read_percent) => self.rng.usize(next..=head),
             Some(_) | None => head,
         };
-        let state = Rc::clone(self.keyspace.version(position).expect("a version"));
+        let state = Rc::clone(self.keyspace.state_at(position).expect("a version"));
         let process = self.process(host);
         if next.is_none() {
             process.awaited_index = 0;
@@ -277,7 +286,7 @@ impl World {
         let time = self.now + delay;
         let process = self.hosts[host].process.as_mut();
         if process.is_some_and(|process| process.polls.insert(time)) {
-            self.wake(host, delay, Wake::Poll);
+            self.wake(host, delay, DaemonEvent::Poll);
         }
     }
 
@@ -286,13 +295,13 @@ impl World {
         let process = self.process(host);
         process.polls.retain(|time| *time > now);
         if process.watch_position.is_some() {
-            self.schedule(host);
+            self.run_scheduler(host);
             self.reconcile(host);
         }
         self.announce(host);
     }
 
-    fn schedule(&mut self, host: usize) {
+    fn run_scheduler(&mut self, host: usize) {
         let now = self.now;
         let process = self.process(host);
         let is_paused = process
@@ -326,7 +335,7 @@ impl World {
             }
         }
         if self.process(host).pending == 0 {
-            self.schedule(host);
+            self.run_scheduler(host);
         }
     }
 }

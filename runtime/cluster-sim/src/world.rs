@@ -51,7 +51,7 @@ pub(crate) struct Host {
 
 /// An event delivered to a host's daemon.
 #[derive(Debug)]
-pub(crate) enum Wake {
+pub(crate) enum DaemonEvent {
     Renew,
     /// The daemon notices immediately that its lease is gone and reacquires it.
     ReacquireLease,
@@ -66,7 +66,7 @@ pub(crate) enum Wake {
 #[derive(Debug)]
 pub(crate) enum Event {
     /// Wakes a daemon, identified by host index and process number.
-    Wake(usize, u64, Wake),
+    Wake(usize, u64, DaemonEvent),
     Arrive(Rc<Message>, bool),
     Boot(usize),
     /// A host's keeper checks its fencing deadlines.
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Schedules a wakeup for the host's current daemon. It is dropped if the daemon restarts.
-    pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: Wake) {
+    pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: DaemonEvent) {
         if let Some(process) = &self.hosts[host].process {
             self.schedule_event(delay, Event::Wake(host, process.number, wake));
         }
@@ -170,7 +170,7 @@ impl World {
     }
 
     /// Returns true with the given probability, but never after fault injection has stopped.
-    pub(crate) fn fails(&mut self, percent: u32) -> bool {
+    pub(crate) fn should_inject_fault(&mut self, percent: u32) -> bool {
         self.now < self.scenario.faults_end_at && self.chance(percent)
     }
 
@@ -210,7 +210,7 @@ impl World {
                 Event::Boot(host) => self.start_process(host),
                 Event::Deadline(host) => self.kill_overdue(host),
                 Event::Load => self.generate_load(),
-                Event::Poll(id) => self.poll(&id),
+                Event::Poll(id) => self.start_when_created(&id),
                 Event::Backup => self.back_up_or_restore(),
                 Event::Fault => self.inject_fault(),
                 Event::HostFault(host) => self.inject_host_fault(host),

@@ -9,7 +9,7 @@ use berth_cluster_sim::{InjectedBug, Options, run};
 /// Each injected bug must be detected within this many seeds.
 const MAX_SEEDS_PER_FAULT: u64 = 3_000;
 
-fn is_full() -> bool {
+fn is_full_test_run() -> bool {
     std::env::var("BERTH_TEST_FULL").is_ok_and(|value| value == "1")
 }
 
@@ -59,7 +59,7 @@ fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
 #[test]
 fn small_clusters_keep_the_invariants() {
     let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
-    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full() { 10_000 } else { 200 });
+    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 10_000 } else { 200 });
     let counts = run_seeds(first..first + count, false);
     for label in [
         "fail-overs",
@@ -87,7 +87,7 @@ fn rare_seeds_keep_the_invariants() {
 
 #[test]
 fn large_clusters_keep_the_invariants() {
-    let counts = run_seeds(0..if is_full() { 20 } else { 1 }, true);
+    let counts = run_seeds(0..if is_full_test_run() { 20 } else { 1 }, true);
     assert!(counts["fail-overs"] > 0);
 }
 

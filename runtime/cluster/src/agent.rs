@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_discovery::announce::SHORT_ID;
+use berth_discovery::announce::SHORT_ID_LEN;
 use berth_scheduler::{Container, Failure, ReconcileStep, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
@@ -132,7 +132,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         };
         let view = Arc::clone(&views.borrow_and_update());
         if version.replace(view.version) != Some(view.version) || is_new {
-            agent.records.publish(&view);
+            agent.records.publish_fences(&view);
             if agent.identity.as_agent().is_current(&view) {
                 for id in agent.records.update(&view) {
                     agent.events.mark_container_changed(&id);
@@ -213,9 +213,9 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
     };
     let done = match step {
         ReconcileStep::Write(transaction) => {
-            return write(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
+            return commit_transaction(&agent, &id, &transaction, is_evicted(&agent, &id)).await;
         }
-        ReconcileStep::Release(transaction) => return write(&agent, &id, &transaction, true).await,
+        ReconcileStep::Release(transaction) => return commit_transaction(&agent, &id, &transaction, true).await,
         ReconcileStep::Confirm(transaction) => return confirm_restore(&agent, &transaction).await,
         ReconcileStep::Prefetch(image) => {
             images::prefetch(&agent, &image, &container).await;
@@ -241,12 +241,12 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
             return outcome;
         }
         ReconcileStep::Adopt => {
-            try_step(&id, agent.records.adopt(&id)).await;
+            try_step(&id, agent.records.mark_move_completed(&id)).await;
             return outcome;
         }
-        ReconcileStep::Fetch => steps::fetch(&agent, &container).await,
+        ReconcileStep::Fetch => steps::fetch_image(&agent, &container).await,
         ReconcileStep::Create => {
-            if let Some(message) = ports::conflict(&agent, &container).await {
+            if let Some(message) = ports::find_port_conflict(&agent, &container).await {
                 let failure = Failure {
                     placement,
                     status: StatusCode::SERVICE_UNAVAILABLE.as_u16(),
@@ -296,7 +296,7 @@ async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepO
             .iter()
             .all(|name| is_volume_reported(&view, &agent.identity.id, name))
     }) {
-        write(agent, "", transaction, false).await
+        commit_transaction(agent, "", transaction, false).await
     } else {
         postpone().await
     }
@@ -317,8 +317,8 @@ fn is_evicted(agent: &AgentState, id: &str) -> bool {
 
 /// Commits a transaction. If `releases` is set, it lets another host register the container, so this host
 /// must deregister it first.
-async fn write(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
-    let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID).unwrap_or(id));
+async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
+    let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID_LEN).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
     // A local (non-cluster) container can have the same ID, and stays registered.
     let is_stray = agent.strays.borrow().contains(id);

@@ -50,7 +50,10 @@ impl Api {
             .route("/berth/placements", get(placement::list))
             .route("/berth/placements/{name}", get(placement::list))
             .route("/berth/moves", get(placement::plan_moves).post(placement::request_move))
-            .route("/berth/authority", get(swarm::ca_problem).post(swarm::rotate_ca))
+            .route(
+                "/berth/authority",
+                get(swarm::get_ca_mismatch_advice).post(swarm::rotate_ca),
+            )
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove));
@@ -92,7 +95,7 @@ impl IntoResponse for ClusterError {
 /// A JSON document, or an error.
 type ApiResult = Result<String, ClusterError>;
 
-fn respond(document: &impl Serialize) -> ApiResult {
+fn json_response(document: &impl Serialize) -> ApiResult {
     serde_json::to_string(document).map_err(|error| ClusterError::internal("writing a response", &error))
 }
 

@@ -39,7 +39,7 @@ use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreContro
 use crate::membership::rotation::{Rotation, key_header};
 use crate::router::Router;
 use crate::state::ClusterStore;
-use crate::transport::engines::{Engines, keep_warm};
+use crate::transport::engines::{Engines, keep_connections_warm};
 use crate::transport::relay::{Relay, Upstreams};
 use crate::transport::tls::PeerTransport;
 
@@ -54,7 +54,7 @@ mod member;
 mod renewal;
 
 pub use duplicate::is_duplicate;
-pub use member::role_of;
+pub use member::startup_store_role;
 
 /// Daemon settings that the cluster needs.
 #[derive(Debug, Clone)]
@@ -96,12 +96,12 @@ pub(crate) struct JoinedHost {
 }
 
 impl JoinedHost {
-    fn advertised(&self) -> ClusterRegistration {
+    fn registration_settings(&self) -> ClusterRegistration {
         ClusterRegistration {
-            address: self.identity.own().address,
+            address: self.identity.local_config().address,
             store: self.store.client.clone(),
             fencing: Fencing {
-                lease_pointer_key: keys::of("registrations", &self.identity.id),
+                lease_pointer_key: keys::document_key("registrations", &self.identity.id),
                 fences: self.agent.records.fences(),
                 registered: self.agent.registered.clone(),
             },
@@ -148,7 +148,7 @@ impl Cluster {
         odd_voters: Arc<AtomicBool>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            dir: ClusterDir::of(&settings.data_dir),
+            dir: ClusterDir::in_data_dir(&settings.data_dir),
             settings,
             store_control,
             store,
@@ -179,9 +179,9 @@ impl Cluster {
 
     /// Settings for registering containers; `None` outside a cluster.
     #[must_use]
-    pub fn advertised(&self) -> Option<ClusterRegistration> {
+    pub fn registration_settings(&self) -> Option<ClusterRegistration> {
         let joined = self.joined().filter(|joined| !joined.identity.is_duplicate());
-        joined.map(|joined| joined.advertised())
+        joined.map(|joined| joined.registration_settings())
     }
 
     /// Gates a container restart at engine startup. `None` allows it immediately; otherwise the future
@@ -199,21 +199,23 @@ impl Cluster {
 
     /// Whether this local container is managed by the cluster.
     #[must_use]
-    pub fn is_placed(&self, id: &str) -> bool {
+    pub fn is_cluster_managed(&self, id: &str) -> bool {
         self.joined()
             .is_some_and(|joined| joined.agent.records.get(id).is_some())
     }
 
     /// Whether a container is moving or waiting to start, and so must not be pruned.
     #[must_use]
-    pub fn is_needed(&self, id: &str) -> bool {
-        self.joined().is_some_and(|joined| joined.agent.is_needed(id))
+    pub fn is_moving_or_starting(&self, id: &str) -> bool {
+        self.joined()
+            .is_some_and(|joined| joined.agent.is_moving_or_starting(id))
     }
 
     /// Whether a move has started stopping this container.
     #[must_use]
-    pub fn is_leaving(&self, id: &str) -> bool {
-        self.joined().is_some_and(|joined| joined.agent.is_leaving(id))
+    pub fn is_stopping_for_move(&self, id: &str) -> bool {
+        self.joined()
+            .is_some_and(|joined| joined.agent.is_stopping_for_move(id))
     }
 
     /// Notifies the agent that a container's settings or state changed.
@@ -232,13 +234,13 @@ impl Cluster {
 
     /// The fencing deadline of an at-most-once container: the time since boot at which it must be killed.
     #[must_use]
-    pub fn deadline(&self, id: &str) -> Option<Duration> {
+    pub fn fencing_deadline(&self, id: &str) -> Option<Duration> {
         self.joined()?.agent.deadline(id)
     }
 
     /// Subscribes to all fencing deadlines, updated on each lease renewal. Empty after the host leaves.
     #[must_use]
-    pub fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
+    pub fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
         self.deadlines.subscribe()
     }
 
@@ -329,7 +331,7 @@ impl Cluster {
         let addresses = self.store_control.addresses();
         let has_member = own.is_member && !self.store_control.is_data_missing();
         let (relay, store) = if listener.is_none() {
-            duplicate::private_relay(&own, &upstreams).await?
+            duplicate::start_private_relay(&own, &upstreams).await?
         } else if has_member {
             (None, self.store.clone())
         } else {
@@ -337,7 +339,7 @@ impl Cluster {
         };
         let (store, watch_task) = ClusterStore::new(store.with_shared_header(HeaderName::from_static(HOSTS_KEY), key));
         let member_address = watch::Sender::new(addresses.first().copied().filter(|_| has_member));
-        let joined = Arc::new(self.assemble(own, store, transport, upstreams)?);
+        let joined = Arc::new(self.build_joined_host(own, store, transport, upstreams)?);
         let socket = self.store_control.open_socket().await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_task);
@@ -356,7 +358,7 @@ impl Cluster {
             }
             None => joined.identity.mark_duplicate(),
         }
-        tasks.spawn(keep_warm(Arc::clone(&joined.engines)));
+        tasks.spawn(keep_connections_warm(Arc::clone(&joined.engines)));
         tasks.spawn(Arc::clone(&joined.router).serve(socket));
         let agents = self.start_agents(&joined);
         *self.running() = Some(ClusterTasks {
@@ -369,7 +371,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn assemble(
+    fn build_joined_host(
         &self,
         own: LocalHostConfig,
         store: ClusterStore,

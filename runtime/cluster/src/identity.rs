@@ -58,7 +58,7 @@ impl Identity {
         })
     }
 
-    pub(crate) fn own(&self) -> LocalHostConfig {
+    pub(crate) fn local_config(&self) -> LocalHostConfig {
         self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -67,7 +67,7 @@ impl Identity {
     }
 
     pub(crate) fn name(&self) -> String {
-        self.own().name
+        self.local_config().name
     }
 
     pub(crate) fn as_agent(&self) -> Agent<'_> {
@@ -86,15 +86,15 @@ impl Identity {
         let mut changed = own.clone();
         change(&mut changed);
         if changed != *own {
-            self.dir.set_host(&changed)?;
+            self.dir.write_host_config(&changed)?;
             own.clone_from(&changed);
         }
         Ok(changed)
     }
 
     /// Builds this host's record for the store.
-    pub(crate) fn document(&self) -> HostDocument {
-        let own = self.own();
+    pub(crate) fn host_record(&self) -> HostDocument {
+        let own = self.local_config();
         HostDocument {
             // Includes any numeric suffix added at admission.
             name: own.name.clone(),
@@ -109,7 +109,7 @@ impl Identity {
                 .chain([HANDOVER_ATTRIBUTE, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
                 .collect(),
             takes_containers: true,
-            ..machine::describe(own.id, &own.name, &self.description.version, own.address, own.port)
+            ..machine::build_host_record(own.id, &own.name, &self.description.version, own.address, own.port)
         }
     }
 

@@ -309,7 +309,7 @@ impl Router {
                 self.push_image(head, &image.join("/")).await
             }
             ("GET" | "POST", ["images", image @ .., "json" | "history" | "get" | "tag"]) if !image.is_empty() => {
-                let (image, target) = self.image_target(head, &image.join("/")).await?;
+                let (image, target) = self.expand_image_reference(head, &image.join("/")).await?;
                 Ok(Route::Forward(self.find_image(&image).await, target))
             }
             (_, ["exec", id, ..]) => Ok(Route::Forward(self.find_exec(id).await?, head.target.clone())),
@@ -317,7 +317,7 @@ impl Router {
             (_, ["volumes", name, ..]) => Ok(Route::Forward(self.find_volume(name).await?, head.target.clone())),
             ("DELETE", ["networks", name]) => self.remove_network(head, name).await,
             (_, ["networks", name, ..]) if *name != "create" => {
-                let name = self.exact_network(&self.identity.id, name).await?;
+                let name = self.disambiguate_network(&self.identity.id, name).await?;
                 Ok(Route::Forward(
                     self.find_network(&name).await,
                     head.with_segment(1, &name),
@@ -328,19 +328,21 @@ impl Router {
     }
 
     /// Whether this host has held its lease continuously since the state in its view.
-    fn had_lease(&self) -> bool {
+    fn has_held_lease_continuously(&self) -> bool {
         self.agent.fencing.rules_out_failover(&self.store.snapshot())
     }
 
     async fn require_majority(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
-        self.store.require_majority(kind, name, self.had_lease()).await
+        self.store
+            .require_majority(kind, name, self.has_held_lease_continuously())
+            .await
     }
 
     fn hosts(&self) -> Vec<Arc<HostDocument>> {
         let mut hosts = self.store.view.borrow().hosts.clone();
         // The view may not have synced yet.
         if !hosts.contains_key(&self.identity.id) {
-            hosts.insert(self.identity.id.clone(), Arc::new(self.identity.document()));
+            hosts.insert(self.identity.id.clone(), Arc::new(self.identity.host_record()));
         }
         hosts.values().cloned().collect()
     }

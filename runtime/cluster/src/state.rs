@@ -100,7 +100,7 @@ impl ClusterStore {
         if self.snapshot().hosts.contains_key(id) {
             return Ok(true);
         }
-        let key = keys::of("hosts", id);
+        let key = keys::document_key("hosts", id);
         match self.writer.send(&KeysCall::get(&key, false, false, true)).await {
             Ok(_) => Ok(true),
             Err(failures) if not_found_index(&failures).is_some() => Ok(false),
@@ -114,7 +114,7 @@ impl ClusterStore {
     /// Whether a host belongs to the cluster according to a possibly stale local read.
     pub(crate) async fn has_host_stale(&self, id: &str) -> bool {
         self.writer
-            .send(&KeysCall::get(&keys::of("hosts", id), false, false, false))
+            .send(&KeysCall::get(&keys::document_key("hosts", id), false, false, false))
             .await
             .is_ok()
     }
@@ -136,7 +136,7 @@ impl ClusterStore {
     /// Waits until the view has caught up with a quorum read of a container. A partitioned host's view does
     /// not advance.
     pub(crate) async fn catch_up(&self, id: &str) {
-        let call = KeysCall::get(&keys::of("containers", id), false, false, true);
+        let call = KeysCall::get(&keys::document_key("containers", id), false, false, true);
         loop {
             let latest = match self.writer.send(&call).await {
                 Ok(response) => response.event.node.nodes.iter().map(|node| node.modified_index).max(),
@@ -161,7 +161,7 @@ impl ClusterStore {
     /// Returns when the view has every document that a quorum read finds now.
     pub(crate) async fn catch_up_fully(&self) {
         loop {
-            if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_write(&self.client)).await
+            if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_modified_index(&self.client)).await
                 && self
                     .wait_for_view(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
                     .await

@@ -18,7 +18,7 @@ use berth_wire::docker::{
 
 use crate::ago;
 
-pub(crate) use execs::exec;
+pub(crate) use execs::exec_inspect;
 pub(crate) use mounts::mount_points;
 
 /// The name of the storage driver.
@@ -52,8 +52,8 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
         resolv_conf_path: paths.resolv_conf,
         hostname_path: paths.hostname,
         hosts_path: paths.hosts,
-        process_label: label(container, |labels| &labels.process),
-        mount_label: label(container, |labels| &labels.mount),
+        process_label: selinux_label(container, |labels| &labels.process),
+        mount_label: selinux_label(container, |labels| &labels.mount),
         log_path: if container.spec.log.kept {
             paths.log
         } else {
@@ -74,7 +74,7 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
     }
 }
 
-fn label(container: &Container, which: fn(&SelinuxLabels) -> &String) -> String {
+fn selinux_label(container: &Container, which: fn(&SelinuxLabels) -> &String) -> String {
     container.spec.labels.as_ref().map(which).cloned().unwrap_or_default()
 }
 
@@ -124,7 +124,7 @@ fn state(container: &Container) -> ContainerState {
     ContainerState {
         status: container.state_name().to_owned(),
         paused: run.paused,
-        health: run.health.as_ref().map(Health::document),
+        health: run.health.as_ref().map(Health::to_inspect_state),
         running: run.status.counts_as_running(),
         restarting: run.status == Status::Restarting,
         oom_killed: run.oom_killed,
@@ -145,7 +145,7 @@ pub(crate) fn status_text(container: &Container, now: i64) -> String {
         Status::Created => "Created".to_owned(),
         Status::Running if run.paused => format!("Up {} (Paused)", ago(run.started_at)),
         Status::Running => match &run.health {
-            Some(health) => format!("Up {} ({})", ago(run.started_at), health.status.text()),
+            Some(health) => format!("Up {} ({})", ago(run.started_at), health.status.ps_label()),
             None => format!("Up {}", ago(run.started_at)),
         },
         Status::Restarting => format!("Restarting ({}) {} ago", run.exit_code, ago(run.finished_at)),
@@ -161,7 +161,7 @@ fn port_rows(container: &Container) -> Vec<PortSummary> {
     }
     let mut rows = Vec::new();
     for (port, protocol) in container.ports() {
-        let published = container.published(port, &protocol);
+        let published = container.port_mappings(port, &protocol);
         rows.extend(published.iter().map(|binding| PortSummary {
             ip: binding.host_ip.to_string(),
             private_port: port,
@@ -185,7 +185,7 @@ fn port_map(container: &Container) -> PortMap {
     }
     let entry = |(port, protocol): (u16, String)| {
         let bindings: Vec<_> = container
-            .published(port, &protocol)
+            .port_mappings(port, &protocol)
             .iter()
             .map(|binding| PortBinding {
                 host_ip: binding.host_ip.to_string(),

@@ -70,7 +70,7 @@ impl Filters {
             if !allowed.contains(&key.as_str()) {
                 return Err(FilterError::Key(key.clone()));
             }
-            by_key.insert(key.clone(), values(value)?);
+            by_key.insert(key.clone(), parse_filter_values(value)?);
         }
         Ok(Self { by_key })
     }
@@ -95,7 +95,7 @@ impl Filters {
     }
 
     /// True when none of the `label!` values (`k` or `k=v`) is among the labels.
-    pub(crate) fn without_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches_negated_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         self.values("label!").is_none_or(|values| {
             !values.iter().any(|unwanted| match unwanted.split_once('=') {
                 Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
@@ -105,7 +105,7 @@ impl Filters {
     }
 
     /// True when every `label` value (`k` or `k=v`) is among the labels.
-    pub(crate) fn labels(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
         self.values("label").is_none_or(|values| {
             values.iter().all(|wanted| match wanted.split_once('=') {
                 Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
@@ -115,7 +115,7 @@ impl Filters {
     }
 }
 
-fn values(value: &serde_json::Value) -> Result<BTreeSet<String>, FilterError> {
+fn parse_filter_values(value: &serde_json::Value) -> Result<BTreeSet<String>, FilterError> {
     match value {
         serde_json::Value::Array(list) => list
             .iter()
@@ -188,9 +188,9 @@ mod tests {
     fn all_label_filters_must_match() {
         let filters = Filters::parse(r#"{"label":["a=b","c"]}"#, &["label"]).expect("filters");
         let labels = |list: &[(&str, &str)]| list.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
-        assert!(filters.labels(&labels(&[("a", "b"), ("c", "")])));
-        assert!(!filters.labels(&labels(&[("a", "b")])));
-        assert!(!filters.labels(&labels(&[("a", "x"), ("c", "")])));
+        assert!(filters.matches_labels(&labels(&[("a", "b"), ("c", "")])));
+        assert!(!filters.matches_labels(&labels(&[("a", "b")])));
+        assert!(!filters.matches_labels(&labels(&[("a", "x"), ("c", "")])));
     }
 
     #[test]

@@ -233,7 +233,7 @@ fn hangup(request: &Request<Body>) -> Hangup {
 }
 
 /// dockerd's exact error for a node outside a swarm. Clients match on it.
-const NO_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this \
+const NOT_SWARM_MANAGER_MESSAGE: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this \
                           node to swarm and try again.";
 
 /// The error for an unrouted request: unsupported for known Docker routes, otherwise 404.
@@ -242,7 +242,7 @@ fn unsupported(method: &str, segments: &[&str]) -> Failure {
         ("POST", ["swarm", "init" | "join"]) => "a Swarm",
         ("POST", ["swarm", "leave"]) => return Failure::NotInSwarm("This node is not part of a swarm"),
         (_, ["swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs", ..]) => {
-            return Failure::NotInSwarm(NO_MANAGER);
+            return Failure::NotInSwarm(NOT_SWARM_MANAGER_MESSAGE);
         }
         ("GET", ["images", "search"]) => "searching for images",
         (_, ["plugins", ..]) => "managing plugins",

@@ -344,7 +344,7 @@ where
     A: RequestHandler,
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (hangup, send_buffer) = (Hangup::default(), disconnect.send_buffer());
+    let (hangup, send_buffer) = (Hangup::default(), disconnect.client_socket());
     let (busy_sender, busy) = watch::channel(false);
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(DrainOnDrop::new);

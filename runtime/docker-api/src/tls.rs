@@ -39,14 +39,14 @@ pub(crate) struct Tls {
     config: Arc<Reload<Arc<ServerConfig>>>,
 }
 
-fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
+fn load_server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
     server_config(&TlsMaterial::read(files)?).map(Arc::new)
 }
 
 impl Tls {
     /// Loads the certificate files.
     pub(crate) fn open(files: &TlsFiles) -> Result<Self, TlsError> {
-        let config = Reload::new(files.paths(), || read(files))?;
+        let config = Reload::new(files.paths(), || load_server_config(files))?;
         Ok(Self {
             files: Some(files.clone()),
             config: Arc::new(config),
@@ -69,7 +69,7 @@ impl Tls {
 
     /// The current TLS configuration, after checking the files for changes if that is due.
     async fn config(&self) -> Arc<ServerConfig> {
-        if self.config.is_due() {
+        if self.config.is_check_due() {
             let tls = self.clone();
             // A join error means that the engine is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
@@ -80,7 +80,7 @@ impl Tls {
     /// Reloads the files if they changed. If they are invalid, logs once and keeps the old configuration.
     fn reload_if_changed(&self) {
         let Some(files) = &self.files else { return };
-        match self.config.reload_if_changed(|| read(files)) {
+        match self.config.reload_if_changed(|| load_server_config(files)) {
             None => {}
             Some(Ok(())) => tracing::info!("certificates of the TCP ports reloaded"),
             Some(Err(error)) => tracing::error!(

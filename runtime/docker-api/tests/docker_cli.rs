@@ -65,7 +65,7 @@ fn run() -> Result<(), tokio::task::JoinError> {
             env.remove();
             outcome?;
         }
-        adoption().await
+        check_container_survives_engine_restart().await
     })
 }
 
@@ -102,11 +102,11 @@ impl TestEnv {
             git_commit: String::new(),
             hosts: None,
         };
-        let started = Daemon::start(api, self.engine()).await;
+        let started = Daemon::start(api, self.engine_config()).await;
         started.expect("the engine starts")
     }
 
-    fn engine(&self) -> EngineConfig {
+    fn engine_config(&self) -> EngineConfig {
         EngineConfig {
             data_dir: self.directory.join("data"),
             run_dir: self.directory.join("run"),
@@ -164,14 +164,14 @@ impl TestEnv {
     }
 
     /// Runs a command line, split at spaces; returns the exit code, stdout and stderr.
-    fn sh(&self, line: &str) -> (Option<i32>, String, String) {
+    fn run_docker_line(&self, line: &str) -> (Option<i32>, String, String) {
         let output = self.docker(line.split(' '));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
-    fn check(&self, line: &str, code: i32, expected: &str) -> String {
-        let (found, stdout, stderr) = self.sh(line);
+    fn assert_docker_output(&self, line: &str, code: i32, expected: &str) -> String {
+        let (found, stdout, stderr) = self.run_docker_line(line);
         assert_eq!(found, Some(code), "docker {line}\nstdout: {stdout}\nstderr: {stderr}");
         assert!(
             stdout.contains(expected) || stderr.contains(expected),
@@ -189,15 +189,15 @@ impl TestEnv {
     }
 
     fn run_all(&self) {
-        self.image();
-        self.short_runs();
+        self.check_image_commands();
+        self.check_short_lived_containers();
         self.service_lifecycle();
         self.error_cases();
     }
 
-    fn image(&self) {
-        self.check("version", 0, "0.0.0-test");
-        self.check("info", 0, "Server");
+    fn check_image_commands(&self) {
+        self.assert_docker_output("version", 0, "0.0.0-test");
+        self.assert_docker_output("info", 0, "Server");
         let archive = rootfs(&self.directory);
         let output = self.docker_with_input(["import", "-", "app"], &archive);
         assert!(
@@ -205,73 +205,77 @@ impl TestEnv {
             "import: {}",
             String::from_utf8_lossy(&output.stderr)
         );
-        self.check("images", 0, "app");
-        self.check("images", 0, "berth/hello");
-        self.check("tag app other:1", 0, "");
-        self.check("rmi other:1", 0, "Untagged");
+        self.assert_docker_output("images", 0, "app");
+        self.assert_docker_output("images", 0, "berth/hello");
+        self.assert_docker_output("tag app other:1", 0, "");
+        self.assert_docker_output("rmi other:1", 0, "Untagged");
     }
 
-    fn short_runs(&self) {
-        assert_eq!(self.check("run --rm app echo hi", 0, ""), "hi");
-        self.check("run --rm app false", 1, "");
+    fn check_short_lived_containers(&self) {
+        assert_eq!(self.assert_docker_output("run --rm app echo hi", 0, ""), "hi");
+        self.assert_docker_output("run --rm app false", 1, "");
         let (code, stdout, stderr) =
-            self.sh_args(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2; exit 3"]);
+            self.run_docker_args(&["run", "--rm", "app", "sh", "-c", "echo out; echo err >&2; exit 3"]);
         assert_eq!((code, stdout.as_str(), stderr.as_str()), (Some(3), "out", "err"));
         let output = self.docker_with_input(["run", "-i", "--rm", "app", "cat"], b"piped");
         assert_eq!(output.stdout, b"piped");
-        self.check("run --rm app nosuchcommand", 127, "not found");
-        assert_eq!(self.check("ps -aq", 0, ""), "", "containers of --rm are gone");
+        self.assert_docker_output("run --rm app nosuchcommand", 127, "not found");
+        assert_eq!(
+            self.assert_docker_output("ps -aq", 0, ""),
+            "",
+            "containers of --rm are gone"
+        );
     }
 
-    fn sh_args(&self, args: &[&str]) -> (Option<i32>, String, String) {
+    fn run_docker_args(&self, args: &[&str]) -> (Option<i32>, String, String) {
         let output = self.docker(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
     fn service_lifecycle(&self) {
-        self.check(
+        self.assert_docker_output(
             "run -d --name web -p 127.0.0.1:0:80 --label k=v app httpd -f -v -p 80",
             0,
             "",
         );
-        self.check("ps", 0, "web");
-        let address = || self.check("inspect web --format {{.NetworkSettings.IPAddress}}", 0, "");
+        self.assert_docker_output("ps", 0, "web");
+        let address = || self.assert_docker_output("inspect web --format {{.NetworkSettings.IPAddress}}", 0, "");
         let first = address();
-        self.check("restart -t 0 web", 0, "web");
+        self.assert_docker_output("restart -t 0 web", 0, "web");
         let second = address();
         assert_ne!(first, second, "a restart gives another address");
         let url = format!("http://{second}/etc/marker");
-        self.check(&format!("run --rm app wget -q -O - {url}"), 0, "found");
+        self.assert_docker_output(&format!("run --rm app wget -q -O - {url}"), 0, "found");
         self.wait_for("the request in the log", || {
-            self.sh("logs web").2.contains("response:200")
+            self.run_docker_line("logs web").2.contains("response:200")
         });
-        self.check("stop -t 0 web", 0, "web");
-        self.check("ps -a --filter status=exited", 0, "web");
-        self.check("start web", 0, "web");
-        self.check("kill web", 0, "web");
-        self.check("wait web", 0, "137");
-        self.check("rm web", 0, "web");
+        self.assert_docker_output("stop -t 0 web", 0, "web");
+        self.assert_docker_output("ps -a --filter status=exited", 0, "web");
+        self.assert_docker_output("start web", 0, "web");
+        self.assert_docker_output("kill web", 0, "web");
+        self.assert_docker_output("wait web", 0, "137");
+        self.assert_docker_output("rm web", 0, "web");
     }
 
     fn error_cases(&self) {
-        self.check("run --pull never nosuch true", 125, "No such image");
-        self.check("run --name x app true", 125, "Invalid container name");
-        self.check("create --name twice app true", 0, "");
-        self.check("create --name twice app true", 1, "is already in use");
-        self.check("rmi app", 1, "conflict");
-        self.check("rm twice", 0, "");
-        self.check("rm twice", 1, "No such container: twice");
-        self.check("run --isolation hyperv app true", 125, "linux only supports");
-        self.check("run --rm --privileged app true", 0, "");
-        self.check("run -d --name taken -p 127.0.0.1:18233:80 app sleep 100", 0, "");
-        self.check("run --rm -p 127.0.0.1:18233:80 app true", 125, "18233");
-        self.check("rm -f taken", 0, "");
+        self.assert_docker_output("run --pull never nosuch true", 125, "No such image");
+        self.assert_docker_output("run --name x app true", 125, "Invalid container name");
+        self.assert_docker_output("create --name twice app true", 0, "");
+        self.assert_docker_output("create --name twice app true", 1, "is already in use");
+        self.assert_docker_output("rmi app", 1, "conflict");
+        self.assert_docker_output("rm twice", 0, "");
+        self.assert_docker_output("rm twice", 1, "No such container: twice");
+        self.assert_docker_output("run --isolation hyperv app true", 125, "linux only supports");
+        self.assert_docker_output("run --rm --privileged app true", 0, "");
+        self.assert_docker_output("run -d --name taken -p 127.0.0.1:18233:80 app sleep 100", 0, "");
+        self.assert_docker_output("run --rm -p 127.0.0.1:18233:80 app true", 125, "18233");
+        self.assert_docker_output("rm -f taken", 0, "");
     }
 }
 
 /// A container outlives its engine, and the next engine takes it over.
-async fn adoption() -> Result<(), tokio::task::JoinError> {
+async fn check_container_survives_engine_restart() -> Result<(), tokio::task::JoinError> {
     println!("adoption");
     let client = CLIENTS
         .into_iter()
@@ -281,9 +285,9 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
     let engine = env.start().await;
     let cases = env.clone();
     let before = tokio::task::spawn_blocking(move || {
-        cases.image();
-        cases.check("run -d --name stay --expose 80 app sleep 1000", 0, "");
-        cases.check(
+        cases.check_image_commands();
+        cases.assert_docker_output("run -d --name stay --expose 80 app sleep 1000", 0, "");
+        cases.assert_docker_output(
             "inspect stay --format {{.State.Pid}}/{{.NetworkSettings.IPAddress}}",
             0,
             "",
@@ -302,12 +306,12 @@ async fn adoption() -> Result<(), tokio::task::JoinError> {
         .map(|all| all.expect("the engine runs").len());
     let cases = env.clone();
     let after = tokio::task::spawn_blocking(move || {
-        let after = cases.check(
+        let after = cases.assert_docker_output(
             "inspect stay --format {{.State.Pid}}/{{.NetworkSettings.IPAddress}}",
             0,
             "",
         );
-        cases.check("rm -f stay", 0, "");
+        cases.assert_docker_output("rm -f stay", 0, "");
         after
     })
     .await;

@@ -134,11 +134,11 @@ impl Images<'_> {
             })
             .await??;
         let stages = Stages::new(&dockerfile, &request)?;
-        let unused = stages.unused(&dockerfile, &request);
+        let unused = stages.unused_build_args(&dockerfile, &request);
         let note = (!unused.is_empty()).then(|| BuildFailure::UnusedArguments(format!("[{}]", unused.join(" "))));
         let builder = Builder {
             engine: self.0.clone(),
-            steps: stages.steps() + usize::from(!request.labels.is_empty()),
+            steps: stages.step_count() + usize::from(!request.labels.is_empty()),
             stages,
             events,
             context: files,
@@ -183,10 +183,10 @@ impl Images<'_> {
 
 /// Reads the Dockerfile and deletes files excluded by `.dockerignore`, since some clients send everything.
 fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
-    let root = Root::at(files)?;
+    let root = Root::from_host_path(files)?;
     let path = Path::new("/").join(name.trim_start_matches('/'));
     let limit = u64::try_from(MAX_DOCKERFILE_BYTES).unwrap_or(u64::MAX);
-    if root.directory(&path)?.is_some() {
+    if root.open_directory(&path)?.is_some() {
         return Err(BuildFailure::DirectoryForDockerfile(name.to_owned()).into());
     }
     let bytes = root.read_if_exists(&path, limit)?;
@@ -258,10 +258,10 @@ impl Builder {
         for index in &self.stages.needed {
             let stage = &self.stages.all[*index];
             self.begin_step(&mut number, &stage.from).await?;
-            let base = self.base(&stage.base, &done, &stage.from).await?;
+            let base = self.resolve_base(&stage.base, &done, &stage.from).await?;
             self.emit(BuildEvent::StepImage(base.draft.id())).await?;
             let mut build = StageBuild::new(self, *index, base, &done, cache_entries);
-            for trigger in build.triggers()? {
+            for trigger in build.take_onbuild_triggers()? {
                 build.execute(&trigger).await?;
             }
             for instruction in &stage.instructions {
@@ -269,7 +269,7 @@ impl Builder {
                 build.execute(instruction).await?;
             }
             if self.stages.needed.last() == Some(index)
-                && let Some(labels) = self.labels(&stage.from)
+                && let Some(labels) = self.label_instruction(&stage.from)
             {
                 self.begin_step(&mut number, &labels).await?;
                 build.execute(&labels).await?;
@@ -282,7 +282,7 @@ impl Builder {
     }
 
     /// The request's labels as a final `LABEL` instruction.
-    fn labels(&self, from: &Instruction) -> Option<Instruction> {
+    fn label_instruction(&self, from: &Instruction) -> Option<Instruction> {
         let quoted = |text: &str| {
             let chars = text.chars().flat_map(|ch| {
                 let escaped = ['"', '$', self.stages.escape].contains(&ch);
@@ -317,7 +317,7 @@ impl Builder {
         send_progress(&self.events, event).await
     }
 
-    async fn base(
+    async fn resolve_base(
         &self,
         base: &Base,
         done: &BTreeMap<usize, BuiltStage>,
@@ -337,12 +337,12 @@ impl Builder {
                     arguments: Vec::new(),
                 })
             }
-            Base::Image(name) => self.image(name, from).await,
+            Base::Image(name) => self.resolve_image(name, from).await,
         }
     }
 
     /// Resolves a base or source image, pulling it if it is missing.
-    async fn image(&self, name: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
+    async fn resolve_image(&self, name: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
         let name = match self.request.context(name) {
             Some(NamedContext::Image(image)) => image,
             Some(NamedContext::Folder(folder)) => return self.context_as_image(folder).await,

@@ -28,7 +28,7 @@ pub use host::attached::{Attached, AttachedOutput};
 pub use host::chunk_reader::ChunkReader;
 pub use host::directories::Paths;
 pub use host::dns::ContainerAddresses;
-pub use host::logs::{LogOptions, details as log_details};
+pub use host::logs::{LogOptions, log_details_prefix as log_details};
 pub use host::relays::relay_port;
 pub use host::stats::Sample;
 pub use host::transfers::{StallPolicy, TransferSlots};
@@ -46,18 +46,18 @@ pub use model::error::{EngineError, Failure, InvalidRequest, LaunchFailure, Laun
 pub use model::execs::{Exec, ExecHandle, ExecState};
 pub use model::health::{Health, HealthStatus};
 pub use model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
-pub use model::image_names::{ImageNames, with_tag};
-pub use model::inputs::{Change, ContainerSnapshot, Created, Identity, NetworkRow, NetworkView};
+pub use model::image_names::{ImageNames, normalize_with_tag};
+pub use model::inputs::{AssignedIds, ConnectedContainer, ContainerSnapshot, Created, LifecycleOperation, NetworkView};
 pub use model::lifecycle::Grace;
 pub use model::names::SHORT_ID_LEN;
 pub use model::network_failure::NetworkFailure;
-pub use model::networks::{Network, Network6, PSEUDO_NETWORKS, find_pseudo_network};
+pub use model::networks::{Ipv6NetworkConfig, Network, PSEUDO_NETWORKS, find_pseudo_network};
 pub use model::processes::PsFormatError;
 pub use model::registration::{
     Confirmation, Confirmations, InstanceState, RegisteredPort, Registration, Registrations,
 };
 pub use model::services::{LinkedService, Services};
-pub use model::start_gate::{StartGate, Verdict};
+pub use model::start_gate::{StartDecision, StartGate};
 pub use model::subnet::{Subnet, SubnetError};
 pub use service::engine::{ClosedEngine, Engine, ShutdownMode};
 pub use service::engine_handle::{

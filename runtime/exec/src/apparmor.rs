@@ -9,7 +9,7 @@ use berth_plan::DEFAULT_PROFILE;
 use crate::error::ExecError;
 use crate::host_info::apparmor;
 
-const PARSER: &str = "apparmor_parser";
+const APPARMOR_PARSER: &str = "apparmor_parser";
 
 /// Defence in depth behind namespaces, capabilities and seccomp: denies mounts, sysctls other than the
 /// container's own, access to kernel memory and firmware, and signals or ptrace across the profile boundary
@@ -57,12 +57,12 @@ pub fn load_default_profile() -> Result<(), ExecError> {
         return Ok(());
     }
     load(PROFILE).map_err(ExecError::io(format!(
-        "loading the AppArmor profile {DEFAULT_PROFILE} with {PARSER}"
+        "loading the AppArmor profile {DEFAULT_PROFILE} with {APPARMOR_PARSER}"
     )))
 }
 
 fn load(profile: &str) -> io::Result<()> {
-    let mut parser = Command::new(PARSER)
+    let mut parser = Command::new(APPARMOR_PARSER)
         .args(["--replace", "--skip-cache"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

@@ -47,7 +47,7 @@ pub(crate) fn receive(
 
 /// A received message with its ancillary data.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessage {
     /// In bytes; 0 means that the peer closed the connection.
     pub(crate) length: usize,
     /// The sender's PID, if the socket has `SO_PASSCRED` set.
@@ -56,7 +56,11 @@ pub(crate) struct Received {
 }
 
 /// Like `receive`, but also returns the sender.
-pub(crate) fn receive_from(socket: BorrowedFd<'_>, buffer: &mut [u8], flags: RecvFlags) -> Result<Received, Errno> {
+pub(crate) fn receive_from(
+    socket: BorrowedFd<'_>,
+    buffer: &mut [u8],
+    flags: RecvFlags,
+) -> Result<ReceivedMessage, Errno> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS), ScmCredentials(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = flags | RecvFlags::CMSG_CLOEXEC;
@@ -72,7 +76,7 @@ pub(crate) fn receive_from(socket: BorrowedFd<'_>, buffer: &mut [u8], flags: Rec
     if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) {
         return Err(Errno::MSGSIZE);
     }
-    Ok(Received {
+    Ok(ReceivedMessage {
         length: received.bytes,
         sender,
         descriptors,

@@ -57,7 +57,7 @@ pub fn drop_privileges(user: u32, group: u32, files: u64) -> io::Result<()> {
     set_rlimits(files)?;
     // These calls need capabilities, so they come first.
     for capability in 0..CAPABILITY_BITS {
-        match sys::drop_bounding(capability) {
+        match sys::drop_bounding_capability(capability) {
             Err(Errno::INVAL) => break,
             result => result?,
         }

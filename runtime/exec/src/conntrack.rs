@@ -44,7 +44,11 @@ impl ReleasedAddresses {
     }
 
     /// Returns which of `addresses` were released recently, and marks them as in use again.
-    pub(crate) fn take(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) -> Vec<IpAddr> {
+    pub(crate) fn take_recently_released(
+        &self,
+        addresses: impl IntoIterator<Item = IpAddr>,
+        now: Instant,
+    ) -> Vec<IpAddr> {
         let mut released_at = self.lock();
         let is_recent = |released: Instant| now.duration_since(released) < FLOW_RETENTION;
         let all = self.all_released_at.is_some_and(is_recent);
@@ -77,12 +81,18 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
         let start = Instant::now();
         released.add([first, second], start);
-        assert_eq!(released.take([first, third], start), [first]);
-        assert_eq!(released.take([first], start), [] as [IpAddr; 0]);
-        assert_eq!(released.take([second], start + FLOW_RETENTION), [] as [IpAddr; 0]);
+        assert_eq!(released.take_recently_released([first, third], start), [first]);
+        assert_eq!(released.take_recently_released([first], start), [] as [IpAddr; 0]);
+        assert_eq!(
+            released.take_recently_released([second], start + FLOW_RETENTION),
+            [] as [IpAddr; 0]
+        );
         let released = ReleasedAddresses::after_takeover(start);
-        assert_eq!(released.take([first], start), [first]);
-        assert_eq!(released.take([first], start + FLOW_RETENTION), [] as [IpAddr; 0]);
+        assert_eq!(released.take_recently_released([first], start), [first]);
+        assert_eq!(
+            released.take_recently_released([first], start + FLOW_RETENTION),
+            [] as [IpAddr; 0]
+        );
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl ExecError {
 #[derive(Debug, thiserror::Error)]
 pub enum LaunchError {
     /// The command was not found.
-    #[error("exec: {0:?}: {reason}", reason = missing(.0))]
+    #[error("exec: {0:?}: {reason}", reason = not_found_message(.0))]
     NotFound(String),
     /// The command exists but cannot be executed.
     #[error("exec: {0}")]
@@ -188,7 +188,7 @@ pub enum LaunchError {
         reason: String,
     },
     /// The process died before it could exec the command. Holds the signal that killed it, if any.
-    #[error("the process {}", died(*.0))]
+    #[error("the process {}", describe_death(*.0))]
     Died(Option<i32>),
     /// The process was killed because it did not exec the command within the start timeout, which only a hung
     /// disk should exceed.
@@ -200,7 +200,7 @@ pub enum LaunchError {
 }
 
 /// Describes how the process died. An unexpected `SIGKILL` usually comes from the OOM killer.
-fn died(signal: Option<i32>) -> String {
+fn describe_death(signal: Option<i32>) -> String {
     match signal {
         Some(libc::SIGKILL) => "was killed during startup (is its memory limit too low?)".to_owned(),
         Some(signal) => format!("was killed by signal {signal} during startup"),
@@ -209,7 +209,7 @@ fn died(signal: Option<i32>) -> String {
 }
 
 /// The "not found" message: a bare command name is searched for in `$PATH`, a path is not.
-fn missing(name: &str) -> String {
+fn not_found_message(name: &str) -> String {
     if name.contains('/') {
         format!("stat {name}: no such file or directory")
     } else {

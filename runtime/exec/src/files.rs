@@ -33,7 +33,7 @@ impl Root {
     ///
     /// # Errors
     /// When the path is not a directory or cannot be opened.
-    pub fn at(path: &Path) -> io::Result<Self> {
+    pub fn from_host_path(path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let found = rustix::fs::open(path, flags, rustix::fs::Mode::empty())?;
         Ok(Self::from_fd(found))
@@ -87,7 +87,7 @@ impl Root {
             let (user, group) = (Uid::from_raw(owner.0), Gid::from_raw(owner.1));
             rustix::fs::chownat(&created, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
         }
-        let found = self.directory(path)?;
+        let found = self.open_directory(path)?;
         found.ok_or_else(|| io::ErrorKind::NotADirectory.into())
     }
 
@@ -106,11 +106,11 @@ impl Root {
     ///
     /// # Errors
     /// When the parent directory cannot be opened.
-    pub fn parent(&self, path: &Path) -> io::Result<Option<(OwnedFd, Vec<u8>)>> {
+    pub fn open_parent(&self, path: &Path) -> io::Result<Option<(OwnedFd, Vec<u8>)>> {
         let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(None);
         };
-        let directory = self.directory(above)?;
+        let directory = self.open_directory(above)?;
         Ok(directory.map(|directory| (directory, name.as_encoded_bytes().to_vec())))
     }
 }

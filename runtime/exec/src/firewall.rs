@@ -84,12 +84,12 @@ impl Family {
         if !self.has_filter_table()? {
             return Ok(());
         }
-        let forward = self.call(&["-S", FORWARD])?;
+        let forward = self.run_iptables(&["-S", FORWARD])?;
         let rules: Vec<&str> = forward.lines().filter(|line| line.starts_with("-A ")).collect();
         if rules.is_empty() && forward.contains("-P FORWARD ACCEPT") {
             return Ok(());
         }
-        let chain = chain(table);
+        let chain = chain_name(table);
         let rule = |direction: &str, network: &NetworkConfig| {
             format!("-A {chain} {direction} {} -j ACCEPT", network.bridge.name)
         };
@@ -97,12 +97,12 @@ impl Family {
             .iter()
             .flat_map(|network| [rule("-i", network), rule("-o", network)])
             .collect();
-        let existing = match self.call(&["-S", &chain]) {
+        let existing = match self.run_iptables(&["-S", &chain]) {
             Ok(existing) => existing,
-            Err(_) => match self.call(&["-N", &chain]) {
+            Err(_) => match self.run_iptables(&["-N", &chain]) {
                 Ok(_) => String::new(),
                 // The chain exists after all: listing it failed because of a concurrent change.
-                Err(error) => self.call(&["-S", &chain]).map_err(|_| error)?,
+                Err(error) => self.run_iptables(&["-S", &chain]).map_err(|_| error)?,
             },
         };
         // All these rules are `ACCEPT` rules, so their order does not matter.
@@ -110,10 +110,10 @@ impl Family {
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
         for rule in existing.difference(&wanted) {
             let args = rule.split(' ').skip(1);
-            self.call(&std::iter::once("-D").chain(args).collect::<Vec<_>>())?;
+            self.run_iptables(&std::iter::once("-D").chain(args).collect::<Vec<_>>())?;
         }
         for rule in wanted.difference(&existing) {
-            self.call(&rule.split(' ').collect::<Vec<_>>())?;
+            self.run_iptables(&rule.split(' ').collect::<Vec<_>>())?;
         }
         self.position_jump(&rules, &chain)
     }
@@ -129,38 +129,38 @@ impl Family {
             return Ok(());
         }
         if ours.is_some() {
-            self.call(&["-D", FORWARD, "-j", chain])?;
+            self.run_iptables(&["-D", FORWARD, "-j", chain])?;
         }
         // Rule numbers start at 1. If our earlier jump was just deleted, the `DOCKER-USER` jump has moved up by one.
         let rule_number = user_jump.map_or(1, |index| index + 2 - usize::from(ours.is_some()));
-        self.call(&["-I", FORWARD, &rule_number.to_string(), "-j", chain])
+        self.run_iptables(&["-I", FORWARD, &rule_number.to_string(), "-j", chain])
             .map(drop)
     }
 
     fn remove_rules(self, table: &str) -> Result<(), NetworkError> {
-        let chain = chain(table);
-        if !self.has_filter_table()? || self.call(&["-S", &chain]).is_err() {
+        let chain = chain_name(table);
+        if !self.has_filter_table()? || self.run_iptables(&["-S", &chain]).is_err() {
             return Ok(());
         }
-        if self.call(&["-C", FORWARD, "-j", &chain]).is_ok() {
-            self.call(&["-D", FORWARD, "-j", &chain])?;
+        if self.run_iptables(&["-C", FORWARD, "-j", &chain]).is_ok() {
+            self.run_iptables(&["-D", FORWARD, "-j", &chain])?;
         }
-        self.call(&["-F", &chain])?;
-        self.call(&["-X", &chain]).map(drop)
+        self.run_iptables(&["-F", &chain])?;
+        self.run_iptables(&["-X", &chain]).map(drop)
     }
 
     /// Whether the host has a `filter` table. Querying `iptables` would create one.
     fn has_filter_table(self) -> Result<bool, NetworkError> {
         let old = std::fs::read_to_string(self.legacy_tables).unwrap_or_default();
-        Ok(old.lines().any(|table| table == "filter") || nft::has_filter(self.number)?)
+        Ok(old.lines().any(|table| table == "filter") || nft::has_iptables_filter_table(self.number)?)
     }
 
-    fn call(self, arguments: &[&str]) -> Result<String, NetworkError> {
+    fn run_iptables(self, arguments: &[&str]) -> Result<String, NetworkError> {
         run(self.program, &[&["-w", LOCK_TIMEOUT_SECONDS], arguments].concat())
     }
 }
 
-fn chain(table: &str) -> String {
+fn chain_name(table: &str) -> String {
     let name = table.to_uppercase();
     let name = if name == "BERTH" { name } else { format!("BERTH-{name}") };
     name.chars().take(MAX_CHAIN_NAME_LEN).collect()

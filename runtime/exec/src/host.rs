@@ -25,7 +25,7 @@ use crate::ports::{self, Reservation};
 use crate::published_ports::{PublishedPorts, PublishedRange};
 use crate::service_sockets::{ServiceSocket, open_services};
 
-pub(crate) use cgroup::{kill_and_remove, processes, remove_shared};
+pub(crate) use cgroup::{kill_and_remove, list_pids, remove_parent_cgroup};
 pub(crate) use delegation::move_to_cgroup;
 pub(crate) use freezer::Freezer;
 pub use network::PendingNetwork;
@@ -69,7 +69,7 @@ pub(crate) fn run_steps(
     let wanted = steps
         .iter()
         .enumerate()
-        .find_map(|(index, step)| Some((index + 1, network_of(step)?)));
+        .find_map(|(index, step)| Some((index + 1, step_network_endpoint(step)?)));
     let mut network = wanted.map(|(_, endpoint)| {
         let started = started.filter(|network| network.matches(endpoint, users));
         started.unwrap_or_else(|| PendingNetwork::start(endpoint.cloned(), users))
@@ -81,7 +81,7 @@ pub(crate) fn run_steps(
     };
     let mut index = 0;
     while let Some(step) = steps.get(index) {
-        let ports: Vec<PublishedRange> = steps[index..].iter().map_while(published).collect();
+        let ports: Vec<PublishedRange> = steps[index..].iter().map_while(published_range).collect();
         if ports.is_empty() {
             run_step(step, &mut resources, &mut network).map_err(|error| failed(index, error))?;
             index += 1;
@@ -97,7 +97,7 @@ pub(crate) fn run_steps(
 }
 
 /// For a step that creates a network namespace, returns its bridge endpoint; `Some(None)` means loopback only.
-pub(crate) fn network_of(step: &HostStep) -> Option<Option<&Endpoint>> {
+pub(crate) fn step_network_endpoint(step: &HostStep) -> Option<Option<&Endpoint>> {
     if let HostStep::Network { endpoint } = step {
         Some(Some(endpoint))
     } else {
@@ -145,7 +145,7 @@ fn run_step(
             DeviceControl::V2Program => device::attach_program(path, rules),
         },
         HostStep::ReservePort { .. } => {
-            resources.ports.extend(reserve(step)?);
+            resources.ports.extend(reserve_port(step)?);
             Ok(())
         }
         HostStep::Network { .. } | HostStep::LonelyNetwork => {
@@ -158,15 +158,15 @@ fn run_step(
         HostStep::Join { endpoint } => {
             // The primary interface must be attached before any others.
             resources.network.as_mut().map_or(Ok(()), PendingNetwork::finish)?;
-            netlink::join(namespace(resources)?, endpoint)?;
+            netlink::join(network_namespace_fd(resources)?, endpoint)?;
             Ok(())
         }
         HostStep::Names => {
-            resources.dns_sockets = Some(dns_sockets::open_dns_sockets(namespace(resources)?)?);
+            resources.dns_sockets = Some(dns_sockets::open_dns_sockets(network_namespace_fd(resources)?)?);
             Ok(())
         }
         HostStep::Services { ports } => {
-            resources.services = open_services(namespace(resources)?, ports)?;
+            resources.services = open_services(network_namespace_fd(resources)?, ports)?;
             Ok(())
         }
         // The caller creates the user namespace and publishes ports in batches.
@@ -174,7 +174,7 @@ fn run_step(
     }
 }
 
-fn namespace(resources: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
+fn network_namespace_fd(resources: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
     let missing = || ExecError::Io {
         doing: "joining a network before the network namespace was created".to_owned(),
         source: std::io::ErrorKind::NotFound.into(),
@@ -184,7 +184,7 @@ fn namespace(resources: &HostResources) -> Result<BorrowedFd<'_>, ExecError> {
 }
 
 /// Reserves the port if this is a `ReservePort` step.
-pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError> {
+pub(crate) fn reserve_port(step: &HostStep) -> Result<Option<Reservation>, ExecError> {
     let HostStep::ReservePort {
         protocol,
         address,
@@ -193,11 +193,11 @@ pub(crate) fn reserve(step: &HostStep) -> Result<Option<Reservation>, ExecError>
     else {
         return Ok(None);
     };
-    Ok(Some(ports::reserve(protocol_of(*protocol), *address, *port)?))
+    Ok(Some(ports::reserve(convert_protocol(*protocol), *address, *port)?))
 }
 
 /// The published port range, if this is a `Publish` step.
-pub(crate) fn published(step: &HostStep) -> Option<PublishedRange> {
+pub(crate) fn published_range(step: &HostStep) -> Option<PublishedRange> {
     let HostStep::Publish {
         protocol,
         host_address,
@@ -210,7 +210,7 @@ pub(crate) fn published(step: &HostStep) -> Option<PublishedRange> {
         return None;
     };
     let first = PortForward {
-        protocol: protocol_of(*protocol),
+        protocol: convert_protocol(*protocol),
         host_address: *host_address,
         host_port: *host_port,
         address: *address,
@@ -219,7 +219,7 @@ pub(crate) fn published(step: &HostStep) -> Option<PublishedRange> {
     Some(PublishedRange { first, more: *more })
 }
 
-pub(crate) fn protocol_of(protocol: berth_plan::Protocol) -> Protocol {
+pub(crate) fn convert_protocol(protocol: berth_plan::Protocol) -> Protocol {
     match protocol {
         berth_plan::Protocol::Tcp => Protocol::Tcp,
         berth_plan::Protocol::Udp => Protocol::Udp,

@@ -9,17 +9,17 @@ use berth_plan::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeight};
 use caps::{CapSet, Capability};
 
 use crate::error::ExecError;
-use crate::sys::{self, Probe};
+use crate::sys::{self, ProbedSyscall};
 
 const CPU_SYSFS_DIR: &str = "/sys/devices/system/cpu";
 
 /// System calls that containers require.
-const REQUIRED_SYSCALLS: [(Probe, &str); 5] = [
-    (Probe::Clone3, "clone3"),
-    (Probe::Openat2, "openat2"),
-    (Probe::MountSetattr, "mount_setattr"),
-    (Probe::CloseRange, "close_range"),
-    (Probe::PidfdSendSignal, "pidfd_send_signal"),
+const REQUIRED_SYSCALLS: [(ProbedSyscall, &str); 5] = [
+    (ProbedSyscall::Clone3, "clone3"),
+    (ProbedSyscall::Openat2, "openat2"),
+    (ProbedSyscall::MountSetattr, "mount_setattr"),
+    (ProbedSyscall::CloseRange, "close_range"),
+    (ProbedSyscall::PidfdSendSignal, "pidfd_send_signal"),
 ];
 
 pub use modules::apparmor;
@@ -45,13 +45,13 @@ pub fn detect_host_info() -> Result<HostFeatures, ExecError> {
         memory_total: memory_total(),
         last_capability: read_number(Path::new("/proc/sys/kernel/cap_last_cap"))?,
         bounding: bounding_set()?,
-        seccomp: sys::has_syscall(Probe::Seccomp),
+        seccomp: sys::has_syscall(ProbedSyscall::Seccomp),
         apparmor: modules::apparmor(),
-        selinux: modules::selinux(),
+        selinux: modules::detect_selinux(),
         architecture: architecture(name.machine().to_bytes()),
         kcore: Path::new("/proc/kcore").exists(),
         ipv6: Path::new("/proc/sys/net/ipv6").exists(),
-        thermal_throttle: thermal_throttle(),
+        thermal_throttle: cpus_with_thermal_throttle(),
         users: None,
         kernel_release: name.release().to_string_lossy().into_owned(),
         hostname: name.nodename().to_string_lossy().into_owned(),
@@ -131,7 +131,7 @@ fn bounding_set() -> Result<u64, ExecError> {
     Ok(set.iter().map(Capability::bitmask).fold(0, |all, bit| all | bit))
 }
 
-fn thermal_throttle() -> Vec<u32> {
+fn cpus_with_thermal_throttle() -> Vec<u32> {
     let entries = fs::read_dir(CPU_SYSFS_DIR).into_iter().flatten().flatten();
     let mut found: Vec<u32> = entries
         .filter_map(|entry| {
@@ -214,7 +214,7 @@ fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
         match *kind {
             "cgroup2" if *root == "/" && found.unified.is_none() => found.unified = Some(mount),
             "cgroup" if *root == "/" => {
-                let tree = hierarchy(options, mount);
+                let tree = parse_hierarchy(options, mount);
                 let same = |other: &Hierarchy| other.controllers == tree.controllers && other.name == tree.name;
                 if !found.hierarchies.iter().any(same) {
                     found.hierarchies.push(tree);
@@ -226,7 +226,7 @@ fn parse_cgroup_mounts(text: &str) -> CgroupMounts {
     found
 }
 
-fn hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
+fn parse_hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
     let mut tree = Hierarchy {
         controllers: Vec::new(),
         name: None,
@@ -270,7 +270,7 @@ fn unescape(text: &str) -> PathBuf {
 mod tests {
     use super::*;
 
-    const HYBRID: &str = "\
+    const HYBRID_MOUNTINFO: &str = "\
 31 23 0:28 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755
 32 31 0:29 / /sys/fs/cgroup/cpu,cpuacct rw,relatime shared:9 - cgroup cgroup rw,cpu,cpuacct
 33 31 0:30 / /sys/fs/cgroup/my\\040memory rw,relatime - cgroup cgroup rw,memory
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn parses_hybrid_cgroup_mounts() {
-        let found = parse_cgroup_mounts(HYBRID);
+        let found = parse_cgroup_mounts(HYBRID_MOUNTINFO);
         assert_eq!(found.unified.as_deref(), Some(Path::new("/sys/fs/cgroup/unified")));
         let shown: Vec<_> = found
             .hierarchies

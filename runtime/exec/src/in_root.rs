@@ -85,7 +85,7 @@ impl InRootPath {
     }
 
     /// Returns the open parent directory and the last path component.
-    pub(crate) fn parent(&self, root: BorrowedFd<'_>) -> Result<(OwnedFd, &CStr), Errno> {
+    pub(crate) fn open_parent(&self, root: BorrowedFd<'_>) -> Result<(OwnedFd, &CStr), Errno> {
         let flags = OFlags::PATH | OFlags::DIRECTORY;
         Ok((
             open(root, &self.parent, flags, SymlinkPolicy::FollowInRoot)?,
@@ -101,7 +101,7 @@ impl InRootPath {
         links: SymlinkPolicy,
     ) -> Result<OwnedFd, Errno> {
         match self.open(root, OFlags::PATH | OFlags::DIRECTORY, links) {
-            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.directory(mode),
+            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.open_or_create_dir(mode),
             found => found,
         }
     }
@@ -110,7 +110,7 @@ impl InRootPath {
     pub(crate) fn open_or_create_file(&self, root: BorrowedFd<'_>, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
         const MODE: Mode = Mode::from_raw_mode(0o644);
         match self.open(root, OFlags::PATH, links) {
-            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.file(MODE),
+            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.open_or_create_file(MODE),
             found => found,
         }
     }

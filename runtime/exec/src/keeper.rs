@@ -24,7 +24,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::protocol::{ContainerRecord, ExitRecord, Message, StartFailure};
 use crate::reexec;
-use crate::stage::{FIRST_OTHER_FD, REPORT_FD};
+use crate::stage::{FIRST_UNRESERVED_FD, REPORT_FD};
 use crate::sys;
 pub(crate) use start::{START_TIMEOUT, parse_plan};
 
@@ -52,7 +52,7 @@ pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 const OOM_SCORE_ADJ: &str = "-999";
 
 /// The exit code of a process that was not started as a keeper.
-const EXIT_NOT_A_KEEPER: i32 = 2;
+const MIN_FAILURE_EXIT_CODE: i32 = 2;
 
 /// The keeper's state.
 #[derive(Debug)]
@@ -90,13 +90,13 @@ pub fn run() -> ! {
     let code = match keeper.map(Keeper::serve) {
         Ok(Ok(())) => 0,
         // The keeper's output goes to `/dev/null`, so the errno is reported as the exit code.
-        Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(EXIT_NOT_A_KEEPER),
+        Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(MIN_FAILURE_EXIT_CODE),
     };
     std::process::exit(code)
 }
 
 fn set_up() -> Result<Keeper, Errno> {
-    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_OTHER_FD)?;
+    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_UNRESERVED_FD)?;
     if !rustix::net::sockopt::socket_acceptconn(&listener)? {
         return Err(Errno::NOTSOCK);
     }
@@ -269,7 +269,7 @@ impl Keeper {
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
-        let at = crate::log::nanos(std::time::SystemTime::now());
+        let at = crate::log::to_unix_nanos(std::time::SystemTime::now());
         container.drop_process(&mut self.poller);
         if let Some((number, mut failure)) = container.failed.take() {
             if let StartFailure::Died { signal, .. } = &mut failure {

@@ -53,19 +53,20 @@ impl RunningKeeper {
         let number = Pid::from_raw(pid.cast_signed())?;
         let process = pidfd_open(number, PidfdFlags::empty()).ok()?;
         let proc_dir = PathBuf::from(format!("/proc/{pid}"));
-        let is_peer = ["pid", "user"].iter().all(|kind| shares_namespace(&proc_dir, kind)) && is_admin(&proc_dir);
+        let is_peer =
+            ["pid", "user"].iter().all(|kind| shares_namespace(&proc_dir, kind)) && has_cap_sys_admin(&proc_dir);
         if !is_peer {
             return None;
         }
-        let listener = sockets(&proc_dir).find_map(|number| {
+        let listener = open_socket_fds(&proc_dir).find_map(|number| {
             let socket = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?;
             (rustix::net::sockopt::socket_acceptconn(&socket) == Ok(true)).then_some(socket)
         })?;
         let socket = sys::socket_file(listener.as_fd()).ok()?;
-        let path = fs::read_link(path_of(&socket)).ok()?;
+        let path = fs::read_link(proc_fd_path(&socket)).ok()?;
         Some(Self {
             pid,
-            directory: directory_of(&path)?,
+            directory: socket_directory(&path)?,
             socket,
         })
     }
@@ -105,7 +106,7 @@ impl RunningKeeper {
     /// The engine's cgroup, relative to the cgroup mount, or `None` if the keeper has no dedicated cgroup.
     #[must_use]
     pub fn cgroup_parent(&self) -> Option<String> {
-        parent_in(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
+        parse_cgroup_parent(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
     }
 
     /// Whether the keeper's socket was deleted from this directory. Also compares devices, because the same
@@ -120,11 +121,11 @@ impl RunningKeeper {
 
     /// An address that reaches the socket even if it was unlinked.
     pub(crate) fn address(&self) -> Result<SocketAddrUnix, Errno> {
-        SocketAddrUnix::new(path_of(&self.socket))
+        SocketAddrUnix::new(proc_fd_path(&self.socket))
     }
 }
 
-fn path_of(file: &OwnedFd) -> String {
+fn proc_fd_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
@@ -134,7 +135,7 @@ fn shares_namespace(process: &Path, kind: &str) -> bool {
     matches!((number(process), number(Path::new("/proc/self"))), (Ok(its), Ok(own)) if its == own)
 }
 
-fn is_admin(process: &Path) -> bool {
+fn has_cap_sys_admin(process: &Path) -> bool {
     let status = fs::read_to_string(process.join("status")).unwrap_or_default();
     let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     let capabilities = capabilities.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
@@ -142,7 +143,7 @@ fn is_admin(process: &Path) -> bool {
 }
 
 /// The sockets that a process has open, the oldest first.
-fn sockets(process: &Path) -> impl Iterator<Item = RawFd> {
+fn open_socket_fds(process: &Path) -> impl Iterator<Item = RawFd> {
     let entries = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
     let sockets = entries.filter(|entry| {
         let target = fs::read_link(entry.path());
@@ -152,14 +153,14 @@ fn sockets(process: &Path) -> impl Iterator<Item = RawFd> {
 }
 
 /// Returns the directory of a keeper socket, given its path as procfs shows it.
-fn directory_of(socket: &Path) -> Option<PathBuf> {
+fn socket_directory(socket: &Path) -> Option<PathBuf> {
     let name = socket.file_name()?.to_str()?;
     (name.strip_suffix(DELETED_SUFFIX).unwrap_or(name) == SOCKET_NAME).then_some(())?;
     socket.parent().map(Path::to_owned)
 }
 
 /// Finds the parent of the keeper's cgroup in the contents of `/proc/PID/cgroup`.
-fn parent_in(list: &str) -> Option<String> {
+fn parse_cgroup_parent(list: &str) -> Option<String> {
     let groups = list.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let mut parents = groups.filter_map(|group| group.strip_suffix(KEEPER_CGROUP)?.strip_suffix('/'));
     let parent = parents.find(|parent| !parent.is_empty())?;
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn parses_directory_of_deleted_socket() {
-        let directory = |path: &str| directory_of(Path::new(path));
+        let directory = |path: &str| socket_directory(Path::new(path));
         let own = Some(PathBuf::from("/run/berth/keeper"));
         assert_eq!(directory("/run/berth/keeper/keeper.sock"), own);
         assert_eq!(directory("/run/berth/keeper/keeper.sock (deleted)"), own);
@@ -184,10 +185,10 @@ mod tests {
     #[test]
     fn finds_parent_of_keeper_cgroup() {
         let first = "9:name=systemd:/berth/keeper\n8:pids:/user\n0::/\n";
-        assert_eq!(parent_in(first).as_deref(), Some("berth"));
-        assert_eq!(parent_in("0::/a/b/keeper\n").as_deref(), Some("a/b"));
+        assert_eq!(parse_cgroup_parent(first).as_deref(), Some("berth"));
+        assert_eq!(parse_cgroup_parent("0::/a/b/keeper\n").as_deref(), Some("a/b"));
         for other in ["0::/\n", "0::/keeper\n", "0::/berth/bookkeeper\n", ""] {
-            assert_eq!(parent_in(other), None);
+            assert_eq!(parse_cgroup_parent(other), None);
         }
     }
 }

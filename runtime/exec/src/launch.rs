@@ -83,7 +83,7 @@ pub struct HostConfig {
 /// A container event from the keeper.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeeperEvent {
-    /// The container has exited and its log is complete. The keeper retains the exit status until [`Launcher::forget`].
+    /// The container has exited and its log is complete. The keeper retains the exit status until [`Launcher::forget_container`].
     Exited {
         /// The container ID.
         id: String,
@@ -202,7 +202,7 @@ impl Launcher {
         nft::ensure_networks(&config.table, &networks)?;
         if !was_intact {
             // The nftables ruleset may have been flushed while no engine was running.
-            nft::ForwardingGuards::saved(&config.run_dir).restore()?;
+            nft::ForwardingGuards::load_saved(&config.run_dir).restore()?;
         }
         let guards = nft::ForwardingGuards::find()?;
         guards.save(&config.run_dir);
@@ -238,7 +238,7 @@ impl Launcher {
             },
             keeper_lacks_backpressure: AtomicBool::new(false),
         };
-        Ok((launcher, containers.into_iter().map(adopted).collect()))
+        Ok((launcher, containers.into_iter().map(to_adopted_container).collect()))
     }
 
     /// Whether no running keeper was found. The exit statuses of any earlier containers are then unknown.
@@ -320,7 +320,7 @@ impl Launcher {
             }
         } else {
             drop(ports);
-            self.undo(plan, plan.host.len());
+            self.roll_back_host_steps(plan, plan.host.len());
         }
         started
     }
@@ -329,7 +329,7 @@ impl Launcher {
     fn prepare_host(&self, plan: &Plan, network: Option<PendingNetwork>) -> Result<HostResources, LaunchError> {
         let run_steps = |network| {
             let result = host::run_steps(&plan.host, &self.published, network);
-            result.inspect_err(|failed| self.undo(plan, failed.started))
+            result.inspect_err(|failed| self.roll_back_host_steps(plan, failed.started))
         };
         let result = match run_steps(network) {
             Err(failed) if failed.source.is_missing_interface_or_table() => {
@@ -354,7 +354,7 @@ impl Launcher {
         self.send_to_keeper(plan, None, None, None)
     }
 
-    fn undo(&self, plan: &Plan, count: usize) {
+    fn roll_back_host_steps(&self, plan: &Plan, count: usize) {
         if let Err(error) = rollback::undo(&plan.host[..count], &self.published) {
             tracing::error!(container = plan.id, %error, "cannot release host resources after a failed container start");
         }
@@ -374,7 +374,7 @@ impl Launcher {
         if !connection.features.gates || reexec::may_be_traced(plan) {
             wait_for_network(network.as_deref_mut(), plan)?;
         }
-        let gate = network.as_deref().and_then(PendingNetwork::gate);
+        let gate = network.as_deref().and_then(PendingNetwork::ready_pipe);
         let mut descriptors = Vec::from_iter(gate);
         descriptors.push(plan_file.as_fd());
         descriptors.extend(root.map(Root::as_fd));
@@ -453,7 +453,7 @@ impl Launcher {
         if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.forget(id)
+        self.forget_container(id)
     }
 
     /// Discards a container's exit record. If the keeper does not know the container, disconnects the clients
@@ -461,7 +461,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When the keeper cannot be reached.
-    pub fn forget(&self, id: &str) -> Result<(), ExecError> {
+    pub fn forget_container(&self, id: &str) -> Result<(), ExecError> {
         let (response, _) = self.request(KeeperCommand::Forget { id: checked_id(id)? }, &[])?;
         expect_done(&response)
     }
@@ -604,7 +604,10 @@ impl Drop for Launcher {
 /// Waits until the container's network interface is attached.
 fn wait_for_network(network: Option<&mut PendingNetwork>, plan: &Plan) -> Result<(), LaunchError> {
     network.map_or(Ok(()), PendingNetwork::finish).map_err(|error| {
-        let step = plan.host.iter().find(|step| host::network_of(step).is_some());
+        let step = plan
+            .host
+            .iter()
+            .find(|step| host::step_network_endpoint(step).is_some());
         LaunchError::Host {
             step: step.map(ToString::to_string).unwrap_or_default(),
             source: error.into(),
@@ -634,17 +637,17 @@ fn checked_id(id: &str) -> Result<String, ExecError> {
     Ok(id.to_owned())
 }
 
-fn adopted(state: ContainerRecord) -> AdoptedContainer {
+fn to_adopted_container(state: ContainerRecord) -> AdoptedContainer {
     AdoptedContainer {
         id: state.id,
         pid: state.pid.cast_unsigned(),
         started_at: from_nanos(state.started_at),
-        exit: state.exit.map(exit),
+        exit: state.exit.map(exit_from_record),
         parent_container: state.inside,
     }
 }
 
-fn exit(ended: ExitRecord) -> Exit {
+fn exit_from_record(ended: ExitRecord) -> Exit {
     Exit {
         code: ended.code,
         signal: ended.signal,
@@ -673,7 +676,7 @@ mod tests {
 
     #[test]
     fn launcher_is_send_and_sync() {
-        fn check<T: Send + Sync + std::fmt::Debug>() {}
-        check::<Launcher>();
+        fn assert_send_sync<T: Send + Sync + std::fmt::Debug>() {}
+        assert_send_sync::<Launcher>();
     }
 }

@@ -71,5 +71,5 @@ pub use root::{AccountFiles, Root, RootLayers, clear_volatile_marker};
 pub use rustix::fs::FileType;
 pub use service_sockets::{ServiceSocket, open_services};
 pub use spawn::UnblockedCommand;
-pub use sys::{unmap_large_buffers, unread};
+pub use sys::{unmap_large_buffers, unread_socket_bytes};
 pub use userns::UserRemap;

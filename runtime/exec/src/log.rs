@@ -33,7 +33,7 @@ impl Stream {
     }
 
     /// The stream ID in Docker's multiplexing header.
-    fn number(self) -> u8 {
+    fn multiplex_id(self) -> u8 {
         match self {
             Self::Stdout => 1,
             Self::Stderr => 2,
@@ -44,7 +44,7 @@ impl Stream {
 /// Builds the Docker multiplexing header for attached clients.
 pub(crate) fn frame_header(stream: Stream, length: u32) -> [u8; 8] {
     let [a, b, c, d] = length.to_be_bytes();
-    [stream.number(), 0, 0, 0, a, b, c, d]
+    [stream.multiplex_id(), 0, 0, 0, a, b, c, d]
 }
 
 /// Splits an output stream into lines.
@@ -77,7 +77,7 @@ impl LineSplitter {
             if complete {
                 // Do not split a UTF-8 character across records.
                 let left = self.partial.split_off(utf8_boundary(&self.partial));
-                self.record(time, out);
+                self.emit_record(time, out);
                 self.partial = left;
             }
         }
@@ -86,11 +86,11 @@ impl LineSplitter {
     /// Appends a record for any incomplete line at EOF.
     pub(crate) fn finish(&mut self, time: &str, out: &mut Vec<u8>) {
         if !self.partial.is_empty() {
-            self.record(time, out);
+            self.emit_record(time, out);
         }
     }
 
-    fn record(&mut self, time: &str, out: &mut Vec<u8>) {
+    fn emit_record(&mut self, time: &str, out: &mut Vec<u8>) {
         let text = String::from_utf8_lossy(&self.partial);
         out.extend_from_slice(b"{\"log\":");
         // Serialising a string into a `Vec` cannot fail.
@@ -125,7 +125,7 @@ fn utf8_boundary(bytes: &[u8]) -> usize {
 }
 
 /// Nanoseconds since the Unix epoch; 0 for earlier times.
-pub(crate) fn nanos(time: SystemTime) -> u64 {
+pub(crate) fn to_unix_nanos(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -139,7 +139,7 @@ pub(crate) fn from_nanos(nanos: u64) -> SystemTime {
 pub(crate) fn rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (seconds, nanos) = (since.as_secs(), since.subsec_nanos());
-    let (year, month, day) = date(seconds / SECONDS_PER_DAY);
+    let (year, month, day) = date_from_unix_days(seconds / SECONDS_PER_DAY);
     let of_day = seconds % SECONDS_PER_DAY;
     let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
     let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
@@ -151,7 +151,7 @@ pub(crate) fn rfc3339(time: SystemTime) -> String {
 }
 
 /// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
-fn date(days: u64) -> (u64, u64, u64) {
+fn date_from_unix_days(days: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
     // Shift the epoch to 1 March of year 0.
     let days = days + 719_468;

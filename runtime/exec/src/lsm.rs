@@ -51,7 +51,7 @@ const KEYCREATE_FILE: AttributeFile = AttributeFile {
 
 impl LsmAttribute {
     /// Sets the AppArmor profile for the next exec.
-    pub(crate) fn profile(name: &str) -> Self {
+    pub(crate) fn apparmor_profile(name: &str) -> Self {
         Self {
             files: &APPARMOR_EXEC_FILES,
             value: format!("exec {name}").into_bytes(),
@@ -60,7 +60,7 @@ impl LsmAttribute {
     }
 
     /// Sets the SELinux label for the next exec, and for keyrings created until then.
-    pub(crate) fn label(label: &str) -> [Self; 2] {
+    pub(crate) fn selinux_label(label: &str) -> [Self; 2] {
         let attribute = |files, optional| Self {
             files,
             value: label.as_bytes().to_vec(),

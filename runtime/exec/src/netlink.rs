@@ -27,7 +27,7 @@ pub(crate) use conntrack::flush_udp_flows;
 pub(crate) use container_netns::in_namespace;
 pub use container_netns::{join, namespace_of, set_default_route};
 pub use error::NetworkError;
-pub(crate) use message::{Message, attribute, attributes, text};
+pub(crate) use message::{Message, attribute, attributes, read_string};
 use route::Link;
 pub(crate) use socket::{Family, InterfaceMonitor, Socket};
 pub(crate) use subnets::HostSubnets;
@@ -83,7 +83,7 @@ impl BridgeConfig {
     /// The first address of the subnet.
     #[must_use]
     pub fn network(&self) -> Ipv4Addr {
-        masked(self.address, self.prefix_len)
+        network_address(self.address, self.prefix_len)
     }
 
     fn check(&self) -> Result<(), NetworkError> {
@@ -109,7 +109,7 @@ pub(crate) fn mask(prefix_len: u8) -> u32 {
     u32::MAX.checked_shl(32 - u32::from(prefix_len.min(32))).unwrap_or(0)
 }
 
-pub(crate) fn masked(address: Ipv4Addr, prefix_len: u8) -> Ipv4Addr {
+pub(crate) fn network_address(address: Ipv4Addr, prefix_len: u8) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(address) & mask(prefix_len))
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn ensure_bridge_cached(bridge: &BridgeConfig, subnets: &mut HostSubn
     let name = &bridge.name;
     let failed = || NetworkError::kernel(format!("creating the bridge {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
-    let found = route::link(&mut socket, name).map_err(failed())?;
+    let found = route::link_by_name(&mut socket, name).map_err(failed())?;
     if found.as_ref().is_some_and(|link| link.kind != "bridge") {
         return Err(NetworkError::WrongKind {
             name: name.clone(),
@@ -157,16 +157,16 @@ pub(crate) fn ensure_bridge_cached(bridge: &BridgeConfig, subnets: &mut HostSubn
     if found.is_none() {
         route::add_bridge(&mut socket, name, bridge_mac(bridge.address)).map_err(failed())?;
     }
-    let index = index(&mut socket, name)?;
+    let index = interface_index(&mut socket, name)?;
     let ready = set_bridge_up(
         &mut socket,
         bridge,
         index,
-        found.as_ref().is_none_or(|link| is_ours(link, bridge)),
+        found.as_ref().is_none_or(|link| is_berth_bridge(link, bridge)),
     );
     if ready.is_err() && found.is_none() {
         // Report the original error, not a failure to clean up.
-        drop(route::delete(&mut socket, index));
+        drop(route::delete_link(&mut socket, index));
     }
     ready.map(|()| found.is_none())
 }
@@ -189,7 +189,7 @@ fn set_bridge_up(socket: &mut Socket, bridge: &BridgeConfig, index: u32, ours: b
         route::set_mtu(socket, index, mtu).map_err(failed())?;
     }
     route::add_address(socket, index, bridge.address, bridge.prefix_len).map_err(failed())?;
-    route::set_up(socket, index).map_err(failed())
+    route::set_link_up(socket, index).map_err(failed())
 }
 
 /// The MTU of the default route's interface. Container packets must fit it, and in clouds and VPNs it is
@@ -207,7 +207,7 @@ fn default_route_mtu(socket: &mut Socket) -> io::Result<u32> {
     let Some(name) = default_route_interface(&routes) else {
         return Ok(ETHERNET_MTU);
     };
-    Ok(route::link(socket, name)?.map_or(ETHERNET_MTU, |link| link.mtu))
+    Ok(route::link_by_name(socket, name)?.map_or(ETHERNET_MTU, |link| link.mtu))
 }
 
 /// The interface of the lowest-metric default route in `/proc/net/route`: `Iface Destination Gateway Flags
@@ -223,7 +223,7 @@ fn default_route_interface(routes: &str) -> Option<&str> {
 
 /// Whether Berth created the bridge, judged by its derived MAC address, a marker that survives crashes. Other
 /// bridges have a random MAC or that of a port.
-fn is_ours(link: &Link, bridge: &BridgeConfig) -> bool {
+fn is_berth_bridge(link: &Link, bridge: &BridgeConfig) -> bool {
     link.mac == bridge_mac(bridge.address)
 }
 
@@ -251,7 +251,7 @@ fn check_addresses(
                     wanted: format!("{}/{}", bridge.address, bridge.prefix_len),
                 });
             }
-        } else if masked(other.address, shorter) == masked(bridge.address, shorter) {
+        } else if network_address(other.address, shorter) == network_address(bridge.address, shorter) {
             let link = route::link_by_index(socket, other.index).map_err(failed())?;
             return Err(NetworkError::SubnetTaken {
                 subnet: format!("{}/{}", bridge.network(), bridge.prefix_len),
@@ -270,10 +270,10 @@ fn check_addresses(
 /// When the interface is not a bridge, or a netlink request fails.
 pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Result<(), NetworkError> {
     let name = &bridge.name;
-    let Some((mut socket, link)) = find(name, "bridge")? else {
+    let Some((mut socket, link)) = find_link_of_kind(name, "bridge")? else {
         return Ok(());
     };
-    if is_ours(&link, bridge) {
+    if is_berth_bridge(&link, bridge) {
         return delete(&mut socket, &link);
     }
     let failed = || NetworkError::kernel(format!("removing addresses from the bridge {name:?}"));
@@ -296,25 +296,25 @@ pub fn disconnect(host_interface: &str) -> Result<(), NetworkError> {
 }
 
 fn remove(name: &str, kind: &'static str) -> Result<(), NetworkError> {
-    match find(name, kind)? {
+    match find_link_of_kind(name, kind)? {
         Some((mut socket, link)) => delete(&mut socket, &link),
         None => Ok(()),
     }
 }
 
 fn delete(socket: &mut Socket, link: &Link) -> Result<(), NetworkError> {
-    match route::delete(socket, link.index) {
+    match route::delete_link(socket, link.index) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
         result => result.map_err(NetworkError::kernel(format!("removing the interface {:?}", link.name))),
     }
 }
 
 /// Looks up an interface and checks its type. Also returns the netlink socket for further requests.
-fn find(name: &str, kind: &'static str) -> Result<Option<(Socket, Link)>, NetworkError> {
+fn find_link_of_kind(name: &str, kind: &'static str) -> Result<Option<(Socket, Link)>, NetworkError> {
     check_interface(name)?;
     let failed = || NetworkError::kernel(format!("removing the interface {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
-    let Some(link) = route::link(&mut socket, name).map_err(failed())? else {
+    let Some(link) = route::link_by_name(&mut socket, name).map_err(failed())? else {
         return Ok(None);
     };
     if link.kind != kind {
@@ -326,12 +326,13 @@ fn find(name: &str, kind: &'static str) -> Result<Option<(Socket, Link)>, Networ
     Ok(Some((socket, link)))
 }
 
-fn index(socket: &mut Socket, name: &str) -> Result<u32, NetworkError> {
+fn interface_index(socket: &mut Socket, name: &str) -> Result<u32, NetworkError> {
     link_by_name(socket, name).map(|link| link.index)
 }
 
 fn link_by_name(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
-    let found = route::link(socket, name).map_err(NetworkError::kernel(format!("looking up interface {name:?}")))?;
+    let found =
+        route::link_by_name(socket, name).map_err(NetworkError::kernel(format!("looking up interface {name:?}")))?;
     found.ok_or_else(|| NetworkError::NoInterface { name: name.to_owned() })
 }
 
@@ -348,7 +349,7 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
     check_interface(bridge)?;
     let failed = || NetworkError::kernel(format!("giving the bridge {bridge:?} the address {address}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
-    let index = index(&mut socket, bridge)?;
+    let index = interface_index(&mut socket, bridge)?;
     sysctl::set(&format!("net/ipv6/conf/{bridge}/accept_ra"), "0")?;
     sysctl::set(&format!("net/ipv6/conf/{bridge}/disable_ipv6"), "0")?;
     route6::add_address(&mut socket, index, BRIDGE_LINK_LOCAL, 64).map_err(failed())?;
@@ -384,10 +385,10 @@ fn add_port(
     match add() {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
             // Use the host's netlink socket: this thread is already in the new namespace.
-            let stale = route::link(host, name).map_err(failed())?;
+            let stale = route::link_by_name(host, name).map_err(failed())?;
             match stale {
                 Some(link) if link.kind == "veth" => {
-                    if let Err(error) = route::delete(host, link.index)
+                    if let Err(error) = route::delete_link(host, link.index)
                         && error.raw_os_error() != Some(libc::ENODEV)
                     {
                         return Err(failed()(error));
@@ -414,10 +415,10 @@ pub(crate) fn set_up_namespace(
     on_ready: impl FnOnce(BorrowedFd<'_>),
 ) -> Result<OwnedFd, NetworkError> {
     // A socket stays in the namespace that it was opened in.
-    let veth = endpoint.map(container_netns::VethSetup::on_host).transpose()?;
+    let veth = endpoint.map(container_netns::VethSetup::prepare_on_host).transpose()?;
     let namespace = match new {
         Some(namespace) => {
-            enter(&namespace)?;
+            enter_namespace(&namespace)?;
             namespace
         }
         None => create_namespace()?,
@@ -437,7 +438,7 @@ fn create_namespace() -> Result<OwnedFd, NetworkError> {
     Ok(File::open("/proc/thread-self/ns/net").map_err(failed())?.into())
 }
 
-fn enter(namespace: &OwnedFd) -> Result<(), NetworkError> {
+fn enter_namespace(namespace: &OwnedFd) -> Result<(), NetworkError> {
     let failed = NetworkError::kernel("entering a network namespace");
     setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET).map_err(|errno| failed(errno.into()))
 }
@@ -449,5 +450,5 @@ fn init_namespace() -> Result<(), NetworkError> {
     let _guard = container_netns::lock_config();
     // Covers current and future interfaces: writing `all` also changes `default`.
     Sysctls::for_new_namespace().write_if_exists("net/ipv6/conf/all/disable_ipv6", "1")?;
-    route::set_up(&mut inside, route::LOOPBACK).map_err(failed())
+    route::set_link_up(&mut inside, route::LOOPBACK).map_err(failed())
 }

@@ -17,7 +17,7 @@ pub(crate) use forwarding::ForwardingGuards;
 pub use published::PortForward;
 use published::{ADDRESS_MAP, ADDRESS_MAP6, MAPS, WILDCARD_MAP, WILDCARD_MAP6};
 pub(crate) use redirect::{redirect_dns, redirect_services};
-use transaction::{Hook, TableOwner, Transaction, elements, open, owner};
+use transaction::{Hook, TableOwner, Transaction, list_elements, open, table_owner};
 
 use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows};
 
@@ -81,19 +81,19 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     let mut socket = open()?;
     reject_foreign_table(&mut socket, table)?;
     let mut transaction = Transaction::new(table);
-    transaction.table();
-    transaction.map(&WILDCARD_MAP);
-    transaction.map(&ADDRESS_MAP);
+    transaction.ensure_table();
+    transaction.ensure_map(&WILDCARD_MAP);
+    transaction.ensure_map(&ADDRESS_MAP);
     if rules::has_ipv6(networks) {
-        transaction.map(&WILDCARD_MAP6);
-        transaction.map(&ADDRESS_MAP6);
+        transaction.ensure_map(&WILDCARD_MAP6);
+        transaction.ensure_map(&ADDRESS_MAP6);
     }
     for (set, keys) in sets::elements(networks) {
-        transaction.empty_set(set);
+        transaction.create_or_flush_set(set);
         transaction.add_keys(set, keys);
     }
     for (name, hook, rules) in rules::chains(networks) {
-        transaction.chain(name, hook, &rules);
+        transaction.replace_chain(name, hook, &rules);
     }
     transaction
         .commit(&mut socket)
@@ -139,7 +139,7 @@ pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool,
         return Ok(false);
     }
     for (set, keys) in sets::elements(networks) {
-        let found = match elements(&mut socket, table, &set.name()) {
+        let found = match list_elements(&mut socket, table, &set.name()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             found => found.map_err(failed())?,
         };
@@ -151,8 +151,9 @@ pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool,
 }
 
 /// Whether the iptables `filter` table exists.
-pub(crate) fn has_filter(family: u8) -> Result<bool, NetworkError> {
-    transaction::has_filter(&mut open()?, family).map_err(NetworkError::kernel("looking up the table of iptables"))
+pub(crate) fn has_iptables_filter_table(family: u8) -> Result<bool, NetworkError> {
+    transaction::has_iptables_filter_table(&mut open()?, family)
+        .map_err(NetworkError::kernel("looking up the table of iptables"))
 }
 
 /// The raw rules of any nftables table, including other programs'.
@@ -183,7 +184,8 @@ pub(crate) fn generation() -> Result<Option<u32>, NetworkError> {
 }
 
 fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, NetworkError> {
-    let found = owner(socket, table).map_err(NetworkError::kernel(format!("looking up nftables table {table:?}")))?;
+    let found =
+        table_owner(socket, table).map_err(NetworkError::kernel(format!("looking up nftables table {table:?}")))?;
     match found {
         TableOwner::Foreign => Err(NetworkError::TableTaken { name: table.to_owned() }),
         TableOwner::Missing | TableOwner::Ours => Ok(found),
@@ -274,7 +276,7 @@ fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
 fn elements_for_map<'a>(ports: impl Iterator<Item = &'a PortForward>, map: &str) -> Vec<transaction::Element> {
     ports
         .filter(|port| port.map().name == map)
-        .map(PortForward::element)
+        .map(PortForward::map_element)
         .collect()
 }
 
@@ -317,8 +319,8 @@ pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
 fn list(socket: &mut Socket, table: &str, maps: &[&transaction::Map]) -> Result<Vec<PortForward>, NetworkError> {
     let mut found = Vec::new();
     for map in maps {
-        match elements(socket, table, map.name) {
-            Ok(elements) => found.extend(elements.iter().filter_map(PortForward::read)),
+        match list_elements(socket, table, map.name) {
+            Ok(elements) => found.extend(elements.iter().filter_map(PortForward::from_map_element)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
                 return Err(NetworkError::kernel(format!("listing the nftables table {table:?}"))(

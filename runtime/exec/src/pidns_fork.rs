@@ -7,7 +7,7 @@ use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Resource, getrlimit};
 
-use crate::protocol::{READY, encode_entered};
+use crate::protocol::{READY, encode_forked_pid};
 use crate::stage::REPORT_FD;
 use crate::sys::{self, Forked, Namespaces};
 
@@ -39,7 +39,7 @@ impl PidNamespaceFork {
 
     /// Sets a resource limit. Lowering `RLIMIT_NPROC` is deferred because it could block the fork; raising it
     /// needs a capability and is done now.
-    pub(crate) fn limit(&mut self, resource: u32, soft: u64, hard: u64) -> Result<(), Errno> {
+    pub(crate) fn set_rlimit(&mut self, resource: u32, soft: u64, hard: u64) -> Result<(), Errno> {
         if resource != RLIMIT_NPROC {
             return sys::set_limit(resource, soft, hard);
         }
@@ -54,7 +54,7 @@ impl PidNamespaceFork {
         let (reader, writer) = self.ready_pipe.ok_or(Errno::BADF)?;
         match sys::fork_sibling(namespaces)? {
             Forked::Caller(pid) => {
-                let entered = encode_entered(pid.as_raw_nonzero().get());
+                let entered = encode_forked_pid(pid.as_raw_nonzero().get());
                 // The child may continue only once its PID is reported, or the keeper would not know about it.
                 if rustix::io::write(sys::static_fd(REPORT_FD), &entered).is_ok() {
                     let _ = rustix::io::write(&writer, &READY);

@@ -253,10 +253,10 @@ pub(crate) enum PrepareError {
 
 /// Validates the plan, opens the host files it needs and flattens its steps.
 pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
-    check(plan, inputs.root.is_some())?;
+    validate_plan(plan, inputs.root.is_some())?;
     let mut steps = Vec::with_capacity(plan.stage.len());
     for (index, step) in plan.stage.iter().enumerate() {
-        let flat = flatten(step, plan, &mut inputs).map_err(|fault| match fault {
+        let flat = prepare_step(step, plan, &mut inputs).map_err(|fault| match fault {
             PrepareFault::Malformed(reason) => PrepareError::Step(index, reason),
             PrepareFault::Open(errno) => PrepareError::Open(index, errno),
         });
@@ -290,7 +290,7 @@ pub(crate) struct PlanInputs {
     pub(crate) joined: Vec<(Namespace, OwnedFd)>,
 }
 
-fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
+fn validate_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     if plan.version != PLAN_VERSION {
         return Err(PrepareError::Plan(
             "the plan has a version that this keeper does not know",
@@ -333,7 +333,7 @@ fn check(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
         return Ok(());
     };
     let is_valid = match plan.shared_namespace(Namespace::Processes) {
-        Some(Some(_)) => forks_last(before),
+        Some(Some(_)) => forks_once_after_setup(before),
         Some(None) | None => !before.contains(&StageStep::BeBorn),
     };
     if !is_valid {
@@ -379,7 +379,7 @@ fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let (first, rest) = plan.stage.split_at(position);
     let is_valid = match rest {
         [_, middle @ .., StageStep::Exec(_)] => {
-            first.iter().all(before) && middle.iter().all(after) && forks_last(middle)
+            first.iter().all(before) && middle.iter().all(after) && forks_once_after_setup(middle)
         }
         _ => false,
     };
@@ -392,7 +392,7 @@ fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
 }
 
 /// Whether the steps fork exactly once, followed only by dropping privileges.
-fn forks_last(steps: &[StageStep]) -> bool {
+fn forks_once_after_setup(steps: &[StageStep]) -> bool {
     let drops_privileges = |step: &StageStep| {
         matches!(
             step,
@@ -442,18 +442,18 @@ fn rlimit(limit: &Rlimit) -> PreparedStep {
 
 fn process_label(label: &str) -> Result<PreparedStep, PrepareFault> {
     Ok(PreparedStep::Attributes(
-        LsmAttribute::label(checked_lsm_value(label)?).into(),
+        LsmAttribute::selinux_label(checked_lsm_value(label)?).into(),
     ))
 }
 
 fn apparmor_profile(name: &str) -> Result<PreparedStep, PrepareFault> {
-    Ok(PreparedStep::Attributes(vec![LsmAttribute::profile(
+    Ok(PreparedStep::Attributes(vec![LsmAttribute::apparmor_profile(
         checked_lsm_value(name)?,
     )]))
 }
 
 fn mask_path(path: &Path, label: Option<&str>) -> Result<PreparedStep, PrepareFault> {
-    let label = label.map(|label| option(&MountOption::new("context", label)));
+    let label = label.map(|label| prepare_mount_option(&MountOption::new("context", label)));
     Ok(PreparedStep::MaskPath {
         path: in_root_path(path)?,
         options: label.into_iter().collect::<Result<_, _>>()?,
@@ -471,20 +471,22 @@ fn c_strings(list: &[String]) -> Result<Vec<CString>, PrepareFault> {
     list.iter().map(|entry| c_string(entry.as_str())).collect()
 }
 
-fn name(name: &str) -> Result<Vec<u8>, PrepareFault> {
+fn checked_uts_name(name: &str) -> Result<Vec<u8>, PrepareFault> {
     if name.len() > NAME_LIMIT {
         return Err(PrepareFault::Malformed("the name has more than 64 bytes"));
     }
     Ok(name.as_bytes().to_vec())
 }
 
-fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
     Ok(match step {
-        StageStep::Share { namespace, .. } => PreparedStep::Share(take(*namespace, &mut inputs.joined)),
+        StageStep::Share { namespace, .. } => {
+            PreparedStep::Share(take_joined_namespace(*namespace, &mut inputs.joined))
+        }
         StageStep::SharedProcesses => PreparedStep::SharedProcesses(in_root_path(Path::new(PROC_DIR))?),
         StageStep::SharedMemory => PreparedStep::SharedMemory(in_root_path(Path::new(SHM_DIR))?),
         StageStep::EnterContainer { root, .. } => enter_container(root.is_some(), inputs)?,
-        StageStep::EnterUsers { with, .. } => enter_users(with.is_some(), plan, inputs)?,
+        StageStep::EnterUsers { with, .. } => prepare_enter_user_namespace(with.is_some(), plan, inputs)?,
         StageStep::EnterNetwork => enter_network(inputs)?,
         StageStep::JoinCgroup { tasks } => {
             let flags = OFlags::WRONLY | OFlags::CLOEXEC;
@@ -503,7 +505,7 @@ fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<Pre
             text: c_string(link.as_str())?,
             path: in_root_path(path)?,
         },
-        StageStep::Bind(mount) => PreparedStep::Bind(bind(mount)?),
+        StageStep::Bind(mount) => PreparedStep::Bind(prepare_bind_mount(mount)?),
         StageStep::PivotRoot => PreparedStep::PivotRoot,
         StageStep::ReadonlyRoot => PreparedStep::ReadonlyRoot,
         StageStep::NullInput => PreparedStep::NullInput,
@@ -512,8 +514,8 @@ fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<Pre
             columns: size.columns,
             console: console.then(|| in_root_path(Path::new(CONSOLE))).transpose()?,
         },
-        StageStep::Hostname { name: text } => PreparedStep::Hostname(name(text)?),
-        StageStep::Domainname { name: text } => PreparedStep::Domainname(name(text)?),
+        StageStep::Hostname { name: text } => PreparedStep::Hostname(checked_uts_name(text)?),
+        StageStep::Domainname { name: text } => PreparedStep::Domainname(checked_uts_name(text)?),
         StageStep::Sysctl { name, value } => PreparedStep::Sysctl {
             // Concatenate as strings: `Path::join` with an absolute name would escape `/sys`.
             path: in_root_path(Path::new(&format!("/sys/{name}")))?,
@@ -542,7 +544,7 @@ fn flatten(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<Pre
             effective: *effective,
         },
         StageStep::BeBorn => PreparedStep::ForkIntoPidNamespace,
-        StageStep::Exec(command) => exec(command)?,
+        StageStep::Exec(command) => prepare_exec_step(command)?,
     })
 }
 
@@ -554,7 +556,11 @@ fn enter_container(users: bool, inputs: &mut PlanInputs) -> Result<PreparedStep,
     })
 }
 
-fn enter_users(of_other: bool, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn prepare_enter_user_namespace(
+    of_other: bool,
+    plan: &Plan,
+    inputs: &mut PlanInputs,
+) -> Result<PreparedStep, PrepareFault> {
     let users = inputs.users.take();
     let users = users.ok_or(PrepareFault::Malformed("no user namespace was created"))?;
     Ok(PreparedStep::EnterUsers {
@@ -574,7 +580,7 @@ fn enter_network(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> 
 }
 
 /// Takes the pidfd for a joined namespace of this type; `None` if the host's is used.
-fn take(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>) -> Option<(Namespace, OwnedFd)> {
+fn take_joined_namespace(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>) -> Option<(Namespace, OwnedFd)> {
     let position = joined.iter().position(|(other, _)| *other == kind)?;
     Some(joined.swap_remove(position))
 }
@@ -585,8 +591,12 @@ fn new_mount(mount: &NewMount) -> Result<Mount, PrepareFault> {
         source: c_string(mount.source.as_str())?,
         target: in_root_path(&mount.target)?,
         strict: mount.strict,
-        attributes: attributes(mount.flags),
-        options: mount.options.iter().map(option).collect::<Result<_, _>>()?,
+        attributes: mount_attributes(mount.flags),
+        options: mount
+            .options
+            .iter()
+            .map(prepare_mount_option)
+            .collect::<Result<_, _>>()?,
     })
 }
 
@@ -604,7 +614,7 @@ fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn bind(mount: &HostMount) -> Result<Bind, PrepareFault> {
+fn prepare_bind_mount(mount: &HostMount) -> Result<Bind, PrepareFault> {
     let target = in_root_path(&mount.target)?;
     let (source, directory) = open_source(&mount.source, mount.recursive)?;
     Ok(Bind {
@@ -612,7 +622,7 @@ fn bind(mount: &HostMount) -> Result<Bind, PrepareFault> {
         directory,
         target,
         recursive: mount.recursive && !mount.top_only,
-        attributes: attributes(mount.flags),
+        attributes: mount_attributes(mount.flags),
         propagation: mount.propagation,
     })
 }
@@ -630,7 +640,7 @@ fn credentials(ids: &Credentials) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn exec(command: &Command) -> Result<PreparedStep, PrepareFault> {
+fn prepare_exec_step(command: &Command) -> Result<PreparedStep, PrepareFault> {
     Ok(PreparedStep::Exec {
         candidates: c_strings(&command.candidates)?,
         arguments: CStringArray::new(c_strings(&command.argv)?),
@@ -638,12 +648,12 @@ fn exec(command: &Command) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn option(option: &MountOption) -> Result<(CString, Option<CString>), PrepareFault> {
+fn prepare_mount_option(option: &MountOption) -> Result<(CString, Option<CString>), PrepareFault> {
     let value = option.value.as_deref().map(c_string).transpose()?;
     Ok((c_string(option.key.as_str())?, value))
 }
 
-fn attributes(flags: MountFlags) -> MountAttrFlags {
+fn mount_attributes(flags: MountFlags) -> MountAttrFlags {
     let MountFlags {
         read_only,
         nosuid,

@@ -21,7 +21,7 @@ pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecErr
     let failed = || ExecError::io(format!("looking for the mount of {}", path.display()));
     let real = fs::canonicalize(path).map_err(failed())?;
     let text = fs::read_to_string("/proc/self/mountinfo").map_err(failed())?;
-    let Some((mount, options)) = mount_of(&real, &text) else {
+    let Some((mount, options)) = find_enclosing_mount(&real, &text) else {
         return Err(failed()(io::ErrorKind::NotFound.into()));
     };
     if options
@@ -38,7 +38,7 @@ pub fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ExecErr
 }
 
 /// The mount that contains a path, and its optional mountinfo fields. Of stacked mounts, the last listed is on top.
-fn mount_of(path: &Path, mountinfo: &str) -> Option<(PathBuf, Vec<String>)> {
+fn find_enclosing_mount(path: &Path, mountinfo: &str) -> Option<(PathBuf, Vec<String>)> {
     let line = |line: &str| {
         let fields: Vec<&str> = line.split(' ').collect();
         let point = PathBuf::from(unescape(fields.get(4)?));
@@ -71,7 +71,7 @@ mod tests {
             ("/mnt/ab", "/", "shared:1"),
             ("/mnt/b c", "/mnt/b c", "master:4"),
         ] {
-            let found = mount_of(Path::new(path), text).unwrap();
+            let found = find_enclosing_mount(Path::new(path), text).unwrap();
             assert_eq!(found, (PathBuf::from(point), vec![options.to_owned()]), "{path}");
         }
     }

@@ -182,7 +182,7 @@ pub(crate) enum KeeperStep {
 }
 
 impl KeeperStep {
-    pub(crate) fn text(self) -> &'static str {
+    pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Plan => "reading the plan",
             Self::Log => "opening the log",
@@ -195,7 +195,7 @@ impl KeeperStep {
 
 impl StartFailure {
     /// An invalid-plan failure, with the reason truncated to the size limit.
-    pub(crate) fn plan(reason: impl Into<String>) -> Self {
+    pub(crate) fn invalid_plan(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         let mut end = MAX_REASON_BYTES.min(reason.len());
         while !reason.is_char_boundary(end) {
@@ -230,7 +230,7 @@ pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT_BYTES] {
 }
 
 /// Encodes a stage's report of the host PID of its forked successor.
-pub(crate) fn encode_entered(pid: i32) -> [u8; PID_BYTES] {
+pub(crate) fn encode_forked_pid(pid: i32) -> [u8; PID_BYTES] {
     pid.to_le_bytes()
 }
 

@@ -81,12 +81,12 @@ impl PublishedPorts {
             wanted.extend(&new);
             new
         };
-        nft::publish(&self.table, &expand_ranges(ranges)).inspect_err(|_| self.forget(&new))
+        nft::publish(&self.table, &expand_ranges(ranges)).inspect_err(|_| self.untrack_ranges(&new))
     }
 
     /// As [`nft::unpublish`].
     pub(crate) fn unpublish(&self, ranges: &[PublishedRange]) -> Result<(), NetworkError> {
-        self.forget(ranges);
+        self.untrack_ranges(ranges);
         nft::unpublish(&self.table, &expand_ranges(ranges))
     }
 
@@ -129,7 +129,7 @@ impl PublishedPorts {
         self.lock().clear();
     }
 
-    fn forget(&self, ranges: &[PublishedRange]) {
+    fn untrack_ranges(&self, ranges: &[PublishedRange]) {
         let mut wanted = self.lock();
         for range in ranges {
             wanted.remove(range);

@@ -40,10 +40,10 @@ pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
 /// The cgroup's OOM kill count; 0 if there is no counter.
 pub(crate) fn oom_kills(counter: Option<&Path>) -> u64 {
     let text = counter.and_then(|path| fs::read_to_string(path).ok());
-    text.as_deref().and_then(parse).unwrap_or_default()
+    text.as_deref().and_then(parse_oom_kill_count).unwrap_or_default()
 }
 
-fn parse(text: &str) -> Option<u64> {
+fn parse_oom_kill_count(text: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.split_once(' '));
     let (_, count) = lines.find(|(name, _)| *name == OOM_KILL_KEY)?;
     count.trim().parse().ok()
@@ -55,12 +55,15 @@ mod tests {
 
     #[test]
     fn parses_v1_and_v2_oom_counters() {
-        assert_eq!(parse("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"), Some(3));
         assert_eq!(
-            parse("low 0\nhigh 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 0\n"),
+            parse_oom_kill_count("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n"),
+            Some(3)
+        );
+        assert_eq!(
+            parse_oom_kill_count("low 0\nhigh 0\nmax 9\noom 1\noom_kill 2\noom_group_kill 0\n"),
             Some(2)
         );
-        assert_eq!(parse("under_oom 0\n"), None);
+        assert_eq!(parse_oom_kill_count("under_oom 0\n"), None);
         assert_eq!(oom_kills(None), 0);
         assert_eq!(oom_kills(Some(Path::new("/nowhere"))), 0);
     }

@@ -11,7 +11,7 @@ use rustix::process::DumpableBehavior;
 use crate::keeper::parse_plan;
 use crate::prepare::{PlanInputs, PrepareError, prepare};
 use crate::protocol::encode_fault;
-use crate::stage::{self, BEFORE_STEPS, FIRST_OTHER_FD, Launch, REPORT_FD};
+use crate::stage::{self, FIRST_UNRESERVED_FD, INIT_FAILURE_STEP_INDEX, REPORT_FD, SetupInputs};
 use crate::sys::{self, CStringArray};
 
 /// The argument after `__keeper` that selects stage mode.
@@ -21,7 +21,7 @@ const STAGE_ARG: &str = "__stage";
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
 /// Descriptor number of the plan. The plan's other descriptors follow it.
-const PLAN_FD: RawFd = FIRST_OTHER_FD;
+const PLAN_FD: RawFd = FIRST_UNRESERVED_FD;
 
 /// The first descriptor number above those passed to a stage: the plan, root, network, container, user
 /// namespace, and one for each of [`JOINABLE_NAMESPACES`].
@@ -79,15 +79,15 @@ impl Reexec {
     }
 
     /// Runs in the new process instead of [`stage::run`].
-    pub(crate) fn run(&self, launch: &Launch) {
+    pub(crate) fn run(&self, launch: &SetupInputs) {
         let errno = match self.arrange_fds(launch) {
             Ok(()) => sys::execute(SELF_EXE, &self.arguments, &self.environment),
             Err(errno) => errno,
         };
-        report(errno);
+        report_failure(errno);
     }
 
-    fn arrange_fds(&self, launch: &Launch) -> Result<(), Errno> {
+    fn arrange_fds(&self, launch: &SetupInputs) -> Result<(), Errno> {
         stage::install_streams(launch)?;
         clear_cloexec(REPORT_FD)?;
         for (number, fd) in (PLAN_FD..FIRST_SCRATCH_FD).zip(&self.descriptors) {
@@ -95,11 +95,11 @@ impl Reexec {
             clear_cloexec(number)?;
         }
         // The exec closes all higher descriptors, including the keeper's.
-        sys::close_on_exec_from(self.end().cast_unsigned())
+        sys::close_on_exec_from(self.first_unused_fd().cast_unsigned())
     }
 
     /// One past the last descriptor number passed to the stage.
-    fn end(&self) -> RawFd {
+    fn first_unused_fd(&self) -> RawFd {
         RawFd::try_from(self.descriptors.len()).map_or(FIRST_SCRATCH_FD, |count| PLAN_FD + count)
     }
 }
@@ -109,11 +109,11 @@ fn clear_cloexec(number: RawFd) -> Result<(), Errno> {
     rustix::io::fcntl_setfd(sys::static_fd(number), FdFlags::empty())
 }
 
-fn report(errno: Errno) {
+fn report_failure(errno: Errno) {
     // The write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(
         sys::static_fd(REPORT_FD),
-        &encode_fault(BEFORE_STEPS, errno.raw_os_error()),
+        &encode_fault(INIT_FAILURE_STEP_INDEX, errno.raw_os_error()),
     );
 }
 
@@ -128,12 +128,12 @@ pub(crate) fn parse_stage_args(mut args: impl Iterator<Item = String>) -> Option
 pub(crate) fn run(open_files: (u64, u64)) -> ! {
     match set_up(open_files) {
         Ok(launch) => stage::run(&launch),
-        Err(errno) => report(errno),
+        Err(errno) => report_failure(errno),
     }
     sys::exit_now(sys::STAGE_FAILED)
 }
 
-fn set_up(open_files: (u64, u64)) -> Result<Launch, Errno> {
+fn set_up(open_files: (u64, u64)) -> Result<SetupInputs, Errno> {
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // The keeper has already validated the plan.
     let plan = parse_plan(dup_inherited(PLAN_FD)?).map_err(|_| Errno::INVAL)?;
@@ -142,7 +142,7 @@ fn set_up(open_files: (u64, u64)) -> Result<Launch, Errno> {
         PrepareError::Open(_, errno) => errno,
         PrepareError::Plan(_) | PrepareError::Step(..) => Errno::INVAL,
     })?;
-    Ok(Launch {
+    Ok(SetupInputs {
         prepared,
         stdin: None,
         stdout: None,
@@ -173,14 +173,14 @@ fn plan_inputs(plan: &Plan) -> Result<PlanInputs, Errno> {
         users: next(plan.user_namespace().is_some())?,
         joined: Vec::new(),
     };
-    for (kind, _) in joined(plan) {
+    for (kind, _) in joined_namespaces(plan) {
         inputs.joined.extend(next(true)?.map(|process| (kind, process)));
     }
     Ok(inputs)
 }
 
 /// The namespaces of other containers that a plan shares.
-pub(crate) fn joined(plan: &Plan) -> impl Iterator<Item = (Namespace, &str)> {
+pub(crate) fn joined_namespaces(plan: &Plan) -> impl Iterator<Item = (Namespace, &str)> {
     let whose = |kind| plan.shared_namespace(kind).flatten().map(|id| (kind, id));
     JOINABLE_NAMESPACES.into_iter().filter_map(whose)
 }
@@ -201,7 +201,10 @@ mod tests {
             joined: JOINABLE_NAMESPACES.map(|kind| (kind, file())).into(),
         };
         let reexec = Reexec::new(file().as_fd(), &inputs, (1, 1)).unwrap();
-        assert_eq!((reexec.descriptors.len(), reexec.end()), (9, FIRST_SCRATCH_FD));
+        assert_eq!(
+            (reexec.descriptors.len(), reexec.first_unused_fd()),
+            (9, FIRST_SCRATCH_FD)
+        );
     }
 
     #[test]

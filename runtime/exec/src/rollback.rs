@@ -15,7 +15,7 @@ use crate::{conntrack, host, netlink};
 
 /// How long to wait for the kernel to remove a dead namespace's interfaces, which it does in batches.
 /// Deleting one explicitly blocks all other network setup, so it is only a fallback.
-const NETWORK_GRACE: Duration = Duration::from_secs(1);
+const INTERFACE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -33,9 +33,9 @@ pub(crate) fn undo(steps: &[HostStep], table: &PublishedPorts) -> Result<(), Exe
 /// # Errors
 /// The first failure; the remaining steps are still attempted.
 pub(crate) fn release(steps: &[HostStep], table: &PublishedPorts) -> Result<(), ExecError> {
-    let ports: Vec<_> = steps.iter().filter_map(host::published).collect();
+    let ports: Vec<_> = steps.iter().filter_map(host::published_range).collect();
     let unpublished = table.unpublish(&ports).map_err(ExecError::from);
-    let cgroups: Vec<&Path> = steps.iter().rev().filter_map(own_cgroup).collect();
+    let cgroups: Vec<&Path> = steps.iter().rev().filter_map(container_cgroup).collect();
     unpublished.and(host::kill_and_remove(&cgroups))
 }
 
@@ -64,11 +64,11 @@ pub(crate) fn addresses(steps: &[HostStep]) -> impl Iterator<Item = IpAddr> {
 
 /// The container address, if the step publishes a UDP port.
 fn udp_target(step: &HostStep) -> Option<IpAddr> {
-    let published = host::published(step)?;
+    let published = host::published_range(step)?;
     (published.first.protocol == Protocol::Udp).then_some(published.first.address)
 }
 
-fn own_cgroup(step: &HostStep) -> Option<&Path> {
+fn container_cgroup(step: &HostStep) -> Option<&Path> {
     match step {
         HostStep::MakeCgroup { path, shared: false } => Some(path),
         HostStep::MakeCgroup { shared: true, .. }
@@ -108,7 +108,7 @@ fn endpoint(step: &HostStep) -> Option<&Endpoint> {
 
 fn disconnect(endpoint: &Endpoint) -> Result<(), ExecError> {
     let interface = Path::new("/sys/class/net").join(&endpoint.host_interface);
-    let deadline = Instant::now() + NETWORK_GRACE;
+    let deadline = Instant::now() + INTERFACE_REMOVAL_TIMEOUT;
     while interface.exists() && Instant::now() < deadline {
         thread::sleep(POLL_INTERVAL);
     }

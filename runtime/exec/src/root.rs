@@ -118,9 +118,9 @@ impl Root {
     ///
     /// # Errors
     /// When the root cannot be opened, or the process is in the host's mount namespace, which suggests PID reuse.
-    pub fn of_process(pid: u32) -> Result<Self, ExecError> {
+    pub fn from_pid(pid: u32) -> Result<Self, ExecError> {
         let path = PathBuf::from(format!("/proc/{pid}"));
-        let root = root_of(&path).map_err(ExecError::path("opening the root of", &path))?;
+        let root = open_process_root(&path).map_err(ExecError::path("opening the root of", &path))?;
         Ok(Self { mount: root })
     }
 
@@ -128,7 +128,7 @@ impl Root {
     ///
     /// # Errors
     /// When the directory cannot be opened.
-    pub fn directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
+    pub fn open_directory(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
@@ -211,7 +211,7 @@ impl Root {
 }
 
 /// Opens a process's root through one `/proc/PID` descriptor, so that all lookups refer to the same process.
-fn root_of(process: &Path) -> io::Result<OwnedFd> {
+fn open_process_root(process: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let process = rustix::fs::open(process, flags, Mode::empty())?;
     let root = rustix::fs::openat(&process, c"root", flags, Mode::empty())?;
@@ -290,9 +290,9 @@ mod tests {
 
     #[test]
     fn host_root_is_rejected() {
-        let error = Root::of_process(std::process::id()).unwrap_err();
+        let error = Root::from_pid(std::process::id()).unwrap_err();
         let source = std::error::Error::source(&error).expect("a reason").to_string();
         assert_eq!(source, "the process uses the host's mount namespace");
-        Root::of_process(u32::MAX).unwrap_err();
+        Root::from_pid(u32::MAX).unwrap_err();
     }
 }

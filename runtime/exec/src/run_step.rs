@@ -58,16 +58,16 @@ pub(crate) const PROC_PATH_BYTES: usize = 32;
 
 pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(), Errno> {
     match step {
-        PreparedStep::EnterContainer { process, users } => stage.enter(process.as_fd(), *users),
-        PreparedStep::EnterUsers { users, namespaces } => stage.enter_users(users, *namespaces),
+        PreparedStep::EnterContainer { process, users } => stage.enter_container_namespaces(process.as_fd(), *users),
+        PreparedStep::EnterUsers { users, namespaces } => stage.enter_user_namespace(users, *namespaces),
         PreparedStep::Share(None) => Ok(()),
-        PreparedStep::Share(Some((kind, process))) => stage.share(*kind, process.as_fd()),
+        PreparedStep::Share(Some((kind, process))) => stage.join_namespace(*kind, process.as_fd()),
         PreparedStep::SharedProcesses(path) => attach_shared_proc(path, stage),
         PreparedStep::SharedMemory(path) => attach_shared_shm(path, stage),
         PreparedStep::EnterNetwork(namespace) => enter_network(namespace),
         PreparedStep::JoinCgroup(tasks) => write(tasks.as_fd(), b"0"),
         PreparedStep::UnshareCgroup => sys::unshare(Namespaces::CGROUPS),
-        PreparedStep::PrivateMounts => private_mounts(),
+        PreparedStep::PrivateMounts => make_mounts_private(),
         PreparedStep::AttachRoot => attach_root(stage),
         PreparedStep::Mount(mount) => new_mount(mount, stage),
         PreparedStep::MakeDirectory { path, mode } => path
@@ -83,7 +83,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::Symlink { text, path } => symlink(text, path, stage),
         PreparedStep::Bind(bind) => mount_bind(bind, stage),
         PreparedStep::PivotRoot => pivot_root(stage),
-        PreparedStep::ReadonlyRoot => read_only(stage.root, false),
+        PreparedStep::ReadonlyRoot => set_mount_read_only(stage.root, false),
         PreparedStep::NullInput => rustix::stdio::dup2_stdin(open_null(stage, OFlags::RDWR)?),
         PreparedStep::Terminal { rows, columns, console } => set_up_terminal(*rows, *columns, console.as_ref(), stage),
         PreparedStep::Hostname(name) => rustix::system::sethostname(name),
@@ -93,10 +93,10 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::MaskPath { path, options } => mask_path(path, options, stage),
         PreparedStep::SessionKeyring(name) => session_keyring(name),
         PreparedStep::Rlimit { resource, soft, hard } => match &mut stage.pid_fork {
-            Some(pid_fork) => pid_fork.limit(*resource, *soft, *hard),
+            Some(pid_fork) => pid_fork.set_rlimit(*resource, *soft, *hard),
             None => sys::set_limit(*resource, *soft, *hard),
         },
-        PreparedStep::OomScoreAdj(value) if stage.sees_host_fs => own_oom_score_adj(value),
+        PreparedStep::OomScoreAdj(value) if stage.sees_host_fs => write_own_oom_score_adj(value),
         PreparedStep::OomScoreAdj(value) => {
             let mut path = [0; PROC_PATH_BYTES];
             write_proc(own_proc_path(OOM_SCORE_ADJ, &mut path)?, value, stage)
@@ -105,7 +105,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
             rustix::process::umask(*mode);
             Ok(())
         }
-        PreparedStep::WorkingDirectory { path, existing } => working_directory(path, *existing, stage),
+        PreparedStep::WorkingDirectory { path, existing } => enter_working_directory(path, *existing, stage),
         PreparedStep::ChownStdio(user) => chown_stdio(*user),
         PreparedStep::Attributes(attributes) => attributes.iter().try_for_each(|attribute| attribute.set(stage)),
         PreparedStep::FileLabel { path, label } => lsm::label_directory(path, label, stage),
@@ -135,7 +135,7 @@ fn enter_network(namespace: &OwnedFd) -> Result<(), Errno> {
     rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(kind))
 }
 
-fn private_mounts() -> Result<(), Errno> {
+fn make_mounts_private() -> Result<(), Errno> {
     let flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change(c"/", flags)
 }
@@ -196,7 +196,7 @@ fn create_device_node(
     owner: Option<(Uid, Gid)>,
     stage: &Stage<'_>,
 ) -> Result<(), Errno> {
-    let (parent, name) = path.parent(stage.root)?;
+    let (parent, name) = path.open_parent(stage.root)?;
     // A later `chmodat` would follow a symlink that has replaced the node.
     let umask = rustix::process::umask(Mode::empty());
     let created = rustix::fs::mknodat(&parent, name, kind, mode, device);
@@ -209,7 +209,7 @@ fn create_device_node(
 }
 
 fn symlink(text: &CStr, path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
-    let (parent, name) = path.parent(stage.root)?;
+    let (parent, name) = path.open_parent(stage.root)?;
     rustix::fs::symlinkat(text, &parent, name)
 }
 
@@ -242,7 +242,7 @@ fn pivot_root(stage: &mut Stage<'_>) -> Result<(), Errno> {
     rustix::process::chdir(c"/")
 }
 
-fn read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Errno> {
+fn set_mount_read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Errno> {
     let set = u64::from(MountAttrFlags::MOUNT_ATTR_RDONLY.bits());
     sys::set_mount_attributes(mount, recursive, set, 0, 0)
 }
@@ -277,7 +277,7 @@ fn set_up_terminal(rows: u16, columns: u16, console: Option<&InRootPath>, stage:
     let peer = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let slave = rustix::pty::ioctl_tiocgptpeer(&master, peer)?;
     if rows != 0 && columns != 0 {
-        rustix::termios::tcsetwinsize(&master, window(rows, columns))?;
+        rustix::termios::tcsetwinsize(&master, window_size(rows, columns))?;
     }
     if let Some(console) = console {
         let target = console.open_or_create_file(stage.root, SymlinkPolicy::Reject)?;
@@ -296,7 +296,7 @@ fn set_up_terminal(rows: u16, columns: u16, console: Option<&InRootPath>, stage:
 }
 
 /// A terminal size in characters.
-pub(crate) fn window(rows: u16, columns: u16) -> Winsize {
+pub(crate) fn window_size(rows: u16, columns: u16) -> Winsize {
     Winsize {
         ws_row: rows,
         ws_col: columns,
@@ -306,7 +306,7 @@ pub(crate) fn window(rows: u16, columns: u16) -> Winsize {
 }
 
 /// Writes `oom_score_adj` through the host's procfs, before the container is entered.
-fn own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
+fn write_own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
     write(file.as_fd(), value)
@@ -405,7 +405,7 @@ fn readonly_path(path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
         return Ok(());
     };
     let copy = copy_mount(&target, true)?;
-    read_only(copy.as_fd(), true)?;
+    set_mount_read_only(copy.as_fd(), true)?;
     attach(&copy, &target)
 }
 
@@ -436,7 +436,7 @@ fn session_keyring(name: &CStr) -> Result<(), Errno> {
     }
 }
 
-fn working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Result<(), Errno> {
+fn enter_working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Result<(), Errno> {
     let directory = if existing {
         path.open(
             stage.root,
@@ -471,7 +471,7 @@ fn chown_stdio(user: Uid) -> Result<(), Errno> {
 
 fn drop_bounding(keep: u64) -> Result<(), Errno> {
     for capability in (0..CAPABILITY_BITS).filter(|capability| keep >> capability & 1 == 0) {
-        match sys::drop_bounding(capability) {
+        match sys::drop_bounding_capability(capability) {
             // Past the kernel's last capability.
             Err(Errno::INVAL) => break,
             result => result?,

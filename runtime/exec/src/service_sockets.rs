@@ -6,7 +6,7 @@ use std::os::fd::BorrowedFd;
 
 use berth_plan::ServicePort;
 
-use crate::host::protocol_of;
+use crate::host::convert_protocol;
 use crate::netlink::{NetworkError, Protocol, in_namespace};
 use crate::nft::{self, PortForward};
 use crate::ports::RelaySocket;
@@ -26,7 +26,7 @@ pub fn open_services(namespace: BorrowedFd<'_>, ports: &[ServicePort]) -> Result
             let opened = open(port);
             let (socket, at) = opened.map_err(NetworkError::kernel("opening a socket for a linked service"))?;
             forwards.push(PortForward {
-                protocol: protocol_of(port.protocol),
+                protocol: convert_protocol(port.protocol),
                 host_address: port.address.into(),
                 host_port: port.port,
                 address: at.ip(),
@@ -41,7 +41,7 @@ pub fn open_services(namespace: BorrowedFd<'_>, ports: &[ServicePort]) -> Result
 
 fn open(port: &ServicePort) -> std::io::Result<(RelaySocket, SocketAddr)> {
     let any = SocketAddrV4::new(port.address, 0);
-    match protocol_of(port.protocol) {
+    match convert_protocol(port.protocol) {
         Protocol::Tcp => {
             let socket = TcpListener::bind(any)?;
             socket.set_nonblocking(true)?;

@@ -24,10 +24,10 @@ use crate::sys::{self, Namespaces};
 pub(crate) const REPORT_FD: RawFd = 3;
 
 /// The lowest descriptor number after stdio and the report socket.
-pub(crate) const FIRST_OTHER_FD: RawFd = REPORT_FD + 1;
+pub(crate) const FIRST_UNRESERVED_FD: RawFd = REPORT_FD + 1;
 
 /// Descriptor of the root directory after entering a container.
-const ROOT_FD: RawFd = FIRST_OTHER_FD;
+const ROOT_FD: RawFd = FIRST_UNRESERVED_FD;
 
 /// The `statfs` magic number of tmpfs.
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
@@ -46,11 +46,11 @@ const NAMESPACES: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
     .union(ThreadNameSpaceType::CONTROL_GROUP);
 
 /// Sentinel step index for a failure before the first step.
-pub(crate) const BEFORE_STEPS: u32 = u32::MAX;
+pub(crate) const INIT_FAILURE_STEP_INDEX: u32 = u32::MAX;
 
 /// The inputs of a stage.
 #[derive(Debug)]
-pub(crate) struct Launch {
+pub(crate) struct SetupInputs {
     pub(crate) prepared: PreparedPlan,
     /// `None` keeps the inherited `/dev/null`.
     pub(crate) stdin: Option<OwnedFd>,
@@ -63,7 +63,7 @@ pub(crate) struct Launch {
     pub(crate) reexec: Option<Reexec>,
 }
 
-impl Launch {
+impl SetupInputs {
     /// The highest descriptor that the stage needs.
     pub(crate) fn last_descriptor(&self) -> RawFd {
         let streams = [&self.stdin, &self.stdout, &self.stderr].into_iter().flatten();
@@ -97,12 +97,12 @@ pub(crate) struct Stage<'a> {
 }
 
 /// Runs in the new process. Returns only after reporting a failure.
-pub(crate) fn run(launch: &Launch) {
+pub(crate) fn run(launch: &SetupInputs) {
     if let Some(reexec) = &launch.reexec {
         return reexec.run(launch);
     }
     let (step, errno) = match initialize(launch) {
-        Err(errno) => (BEFORE_STEPS, errno),
+        Err(errno) => (INIT_FAILURE_STEP_INDEX, errno),
         Ok(()) => run_steps(&launch.prepared),
     };
     let fault = encode_fault(step, errno.raw_os_error());
@@ -110,7 +110,7 @@ pub(crate) fn run(launch: &Launch) {
     let _ = rustix::io::write(sys::static_fd(REPORT_FD), &fault);
 }
 
-fn initialize(launch: &Launch) -> Result<(), Errno> {
+fn initialize(launch: &SetupInputs) -> Result<(), Errno> {
     sys::reset_signals();
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     install_streams(launch)?;
@@ -123,7 +123,7 @@ fn initialize(launch: &Launch) -> Result<(), Errno> {
 }
 
 /// Moves stdio and the report socket to their fixed descriptor numbers.
-pub(crate) fn install_streams(launch: &Launch) -> Result<(), Errno> {
+pub(crate) fn install_streams(launch: &SetupInputs) -> Result<(), Errno> {
     if let Some(stdin) = &launch.stdin {
         rustix::stdio::dup2_stdin(stdin)?;
     }
@@ -254,7 +254,7 @@ fn drops_privileges(step: &PreparedStep) -> bool {
 impl Stage<'_> {
     /// Enters a process's namespaces; with `users`, also its user namespace, as root. The PID namespace
     /// applies only to later children, so the container cannot see this process.
-    pub(crate) fn enter(&mut self, process: BorrowedFd<'_>, users: bool) -> Result<(), Errno> {
+    pub(crate) fn enter_container_namespaces(&mut self, process: BorrowedFd<'_>, users: bool) -> Result<(), Errno> {
         if users {
             let all = NAMESPACES.union(ThreadNameSpaceType::USER);
             rustix::thread::move_into_thread_name_spaces(process, all)?;
@@ -278,7 +278,7 @@ impl Stage<'_> {
 
     /// Enters a user namespace as root and creates `namespaces` in it. If they include a PID namespace, this
     /// forks and returns only in its PID 1. Otherwise another container's PID namespace is joined later.
-    pub(crate) fn enter_users(&mut self, users: &UserNamespace, namespaces: Namespaces) -> Result<(), Errno> {
+    pub(crate) fn enter_user_namespace(&mut self, users: &UserNamespace, namespaces: Namespaces) -> Result<(), Errno> {
         match users {
             UserNamespace::Namespace(users) => {
                 let kind = Some(LinkNameSpaceType::User);
@@ -312,7 +312,7 @@ impl Stage<'_> {
     }
 
     /// Joins one namespace of a process, before the root is attached.
-    pub(crate) fn share(&mut self, kind: Namespace, process: BorrowedFd<'_>) -> Result<(), Errno> {
+    pub(crate) fn join_namespace(&mut self, kind: Namespace, process: BorrowedFd<'_>) -> Result<(), Errno> {
         let join = |kind| rustix::thread::move_into_thread_name_spaces(process, kind);
         match kind {
             Namespace::Processes => {
@@ -339,7 +339,7 @@ impl Stage<'_> {
         self.mask_mount = None;
         self.shared_shm = None;
         self.shared_proc = None;
-        sys::close_from(FIRST_OTHER_FD.cast_unsigned())?;
+        sys::close_from(FIRST_UNRESERVED_FD.cast_unsigned())?;
         if let Some(pid_fork) = &mut self.pid_fork {
             return pid_fork.prepare();
         }

@@ -42,7 +42,7 @@ const PATH_BYTES: usize = 4096;
 /// The licence string that [`bpf_attach_device_program`] passes to the kernel.
 const LICENSE: &CStr = c"Apache-2.0";
 
-fn check(result: c_long) -> Result<c_long, Errno> {
+fn check_syscall_result(result: c_long) -> Result<c_long, Errno> {
     if result < 0 { Err(last_error()) } else { Ok(result) }
 }
 
@@ -139,7 +139,7 @@ impl NamespaceHolder {
                 ptr::null_mut::<c_int>(),
             )
         };
-        let created = check(pid.into());
+        let created = check_syscall_result(pid.into());
         change_signal_mask(before)?;
         created?;
         // SAFETY: the kernel returned a new descriptor with no other owner.
@@ -181,7 +181,7 @@ fn change_signal_mask(mask: u64) -> Result<u64, Errno> {
             SIGNAL_SET_BYTES,
         )
     };
-    check(result).map(|_| before)
+    check_syscall_result(result).map(|_| before)
 }
 
 /// Which side of a fork this process is on.
@@ -200,7 +200,7 @@ pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
     let flags = namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
     // SAFETY: no pointers are passed; without CLONE_VM the child runs on its own copy of this stack. Only a
     // stage calls this: it is single-threaded, and its descriptors are closed on exec or exit.
-    let result = check(unsafe { libc::syscall(libc::SYS_clone, flags, 0_u64, 0_u64, 0_u64, 0_u64) })?;
+    let result = check_syscall_result(unsafe { libc::syscall(libc::SYS_clone, flags, 0_u64, 0_u64, 0_u64, 0_u64) })?;
     if result == 0 {
         return Ok(Forked::New);
     }
@@ -247,14 +247,14 @@ pub(crate) fn reset_signals() {
 /// Closes all descriptors from `first` on.
 pub(crate) fn close_from(first: c_uint) -> Result<(), Errno> {
     // SAFETY: no pointers are passed, and the caller no longer uses these descriptors.
-    check(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, 0) }).map(drop)
+    check_syscall_result(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, 0) }).map(drop)
 }
 
 /// Sets close-on-exec on all descriptors from `first` on.
 pub(crate) fn close_on_exec_from(first: c_uint) -> Result<(), Errno> {
     let flag = libc::CLOSE_RANGE_CLOEXEC;
     // SAFETY: no pointers are passed, and nothing is closed.
-    check(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, flag) }).map(drop)
+    check_syscall_result(unsafe { libc::syscall(libc::SYS_close_range, first, c_uint::MAX, flag) }).map(drop)
 }
 
 /// Duplicates a descriptor to this number, with close-on-exec set.
@@ -263,7 +263,7 @@ pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
         return Ok(());
     }
     // SAFETY: the caller owns the target number and is about to close the descriptors around it.
-    check(unsafe { libc::dup3(fd.as_raw_fd(), number, libc::O_CLOEXEC) }.into()).map(drop)
+    check_syscall_result(unsafe { libc::dup3(fd.as_raw_fd(), number, libc::O_CLOEXEC) }.into()).map(drop)
 }
 
 /// Borrows a descriptor that stays open for the life of the process.
@@ -305,14 +305,14 @@ fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Re
             size_of_val(&attributes),
         )
     };
-    check(result).map(drop)
+    check_syscall_result(result).map(drop)
 }
 
 /// Opens the file that a Unix socket is bound to, even if it was deleted.
 pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     const SIOCUNIXFILE: u64 = 0x89e0;
     // SAFETY: no pointers are passed.
-    let file = check(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), SIOCUNIXFILE, 0) })?;
+    let file = check_syscall_result(unsafe { libc::syscall(libc::SYS_ioctl, socket.as_raw_fd(), SIOCUNIXFILE, 0) })?;
     let file = RawFd::try_from(file).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel returned a new descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(file) })
@@ -323,7 +323,8 @@ pub(crate) fn socket_file(socket: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
 pub(crate) fn owner_of_namespace(namespace: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     const NS_GET_USERNS: u64 = 0xb701;
     // SAFETY: no pointers are passed.
-    let owner = check(unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), NS_GET_USERNS, 0) })?;
+    let owner =
+        check_syscall_result(unsafe { libc::syscall(libc::SYS_ioctl, namespace.as_raw_fd(), NS_GET_USERNS, 0) })?;
     let owner = RawFd::try_from(owner).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel returned a new descriptor with no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(owner) })
@@ -341,17 +342,17 @@ pub(crate) fn signal_process(pidfd: BorrowedFd<'_>, signal: c_int) -> Result<(),
             0,
         )
     };
-    check(result).map(drop)
+    check_syscall_result(result).map(drop)
 }
 
 /// Whether the kernel implements a system call. Probes with invalid arguments and checks for `ENOSYS`.
-pub(crate) fn has_syscall(call: Probe) -> bool {
+pub(crate) fn has_syscall(call: ProbedSyscall) -> bool {
     // SAFETY: with null pointers and invalid descriptors, each call fails before it has any effect.
     let result = unsafe {
         match call {
-            Probe::Clone3 => libc::syscall(libc::SYS_clone3, ptr::null::<u64>(), 0),
-            Probe::Openat2 => libc::syscall(libc::SYS_openat2, -1, ptr::null::<u64>(), ptr::null::<u64>(), 0),
-            Probe::MountSetattr => libc::syscall(
+            ProbedSyscall::Clone3 => libc::syscall(libc::SYS_clone3, ptr::null::<u64>(), 0),
+            ProbedSyscall::Openat2 => libc::syscall(libc::SYS_openat2, -1, ptr::null::<u64>(), ptr::null::<u64>(), 0),
+            ProbedSyscall::MountSetattr => libc::syscall(
                 libc::SYS_mount_setattr,
                 -1,
                 ptr::null::<u64>(),
@@ -359,9 +360,11 @@ pub(crate) fn has_syscall(call: Probe) -> bool {
                 ptr::null::<u64>(),
                 0,
             ),
-            Probe::CloseRange => libc::syscall(libc::SYS_close_range, c_uint::MAX, 0, 0),
-            Probe::PidfdSendSignal => libc::syscall(libc::SYS_pidfd_send_signal, -1, 0, ptr::null::<u64>(), 0),
-            Probe::Seccomp => libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, ptr::null::<u64>()),
+            ProbedSyscall::CloseRange => libc::syscall(libc::SYS_close_range, c_uint::MAX, 0, 0),
+            ProbedSyscall::PidfdSendSignal => libc::syscall(libc::SYS_pidfd_send_signal, -1, 0, ptr::null::<u64>(), 0),
+            ProbedSyscall::Seccomp => {
+                libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, ptr::null::<u64>())
+            }
         }
     };
     result >= 0 || last_error() != Errno::NOSYS
@@ -369,7 +372,7 @@ pub(crate) fn has_syscall(call: Probe) -> bool {
 
 /// System calls whose availability is probed at startup.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Probe {
+pub(crate) enum ProbedSyscall {
     /// Linux 5.3
     Clone3,
     /// Linux 5.6
@@ -430,7 +433,7 @@ impl SeccompFilter {
             )
         };
         // A positive result is the ID of a thread with a conflicting filter.
-        match check(result)? {
+        match check_syscall_result(result)? {
             0 => Ok(()),
             _ => Err(Errno::SRCH),
         }
@@ -482,9 +485,9 @@ pub(crate) fn join_session_keyring(name: &CStr) -> Result<(), Errno> {
     /// Everything for the possessor; view, read and search for the user.
     const PERMISSIONS: c_uint = 0x3f0b_0000;
     // SAFETY: the name is NUL-terminated and outlives the call.
-    let ring = check(unsafe { libc::syscall(libc::SYS_keyctl, JOIN, name.as_ptr()) })?;
+    let ring = check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, JOIN, name.as_ptr()) })?;
     // SAFETY: no pointers are passed.
-    check(unsafe { libc::syscall(libc::SYS_keyctl, SET_PERMISSIONS, ring, PERMISSIONS) }).map(drop)
+    check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, SET_PERMISSIONS, ring, PERMISSIONS) }).map(drop)
 }
 
 /// Sets a resource limit, given its `RLIMIT_*` number.
@@ -492,7 +495,7 @@ pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno
     let limit = [soft, hard];
     // SAFETY: `limit` matches `struct rlimit64` and outlives the call. The old-limit pointer is null.
     let result = unsafe { libc::syscall(libc::SYS_prlimit64, 0, resource, limit.as_ptr(), ptr::null::<u64>()) };
-    check(result).map(drop)
+    check_syscall_result(result).map(drop)
 }
 
 /// Makes glibc unmap buffers from 4 MiB on when they are freed. By default it raises that threshold to 32 MiB, and each thread's
@@ -509,11 +512,11 @@ pub fn unmap_large_buffers() {
 ///
 /// # Errors
 /// When the kernel does not support `SO_MEMINFO`.
-pub fn unread(socket: impl AsFd) -> io::Result<u32> {
+pub fn unread_socket_bytes(socket: impl AsFd) -> io::Result<u32> {
     /// The array length `SK_MEMINFO_VARS`, and the index `SK_MEMINFO_WMEM_ALLOC`.
-    const VALUES: usize = 9;
-    const SENT: usize = 2;
-    let mut values = [0_u32; VALUES];
+    const SK_MEMINFO_VARS: usize = 9;
+    const SK_MEMINFO_WMEM_ALLOC: usize = 2;
+    let mut values = [0_u32; SK_MEMINFO_VARS];
     let mut length = libc::socklen_t::try_from(size_of_val(&values)).unwrap_or_default();
     // SAFETY: the kernel writes at most `length` bytes, the size of `values`.
     let result = unsafe {
@@ -525,15 +528,15 @@ pub fn unread(socket: impl AsFd) -> io::Result<u32> {
             &raw mut length,
         )
     };
-    check(result.into())?;
-    Ok(values[SENT])
+    check_syscall_result(result.into())?;
+    Ok(values[SK_MEMINFO_WMEM_ALLOC])
 }
 
 /// Drops one capability from the bounding set.
-pub(crate) fn drop_bounding(capability: u32) -> Result<(), Errno> {
+pub(crate) fn drop_bounding_capability(capability: u32) -> Result<(), Errno> {
     // SAFETY: no pointers are passed.
     let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, c_long::from(capability), 0, 0, 0) };
-    check(result.into()).map(drop)
+    check_syscall_result(result.into()).map(drop)
 }
 
 /// Whether the working directory is inside the root. Otherwise `getcwd` returns a path that is not absolute.
@@ -573,7 +576,8 @@ pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[Instr
         0,
     ];
     // SAFETY: the pointers in the struct are valid, and their targets outlive the call.
-    let loaded = check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
+    let loaded =
+        check_syscall_result(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
     let number = c_int::try_from(loaded).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel returned a new descriptor with no other owner.
     let loaded = unsafe { OwnedFd::from_raw_fd(number) };
@@ -586,11 +590,11 @@ pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[Instr
     ];
     // SAFETY: `attach` has the stated size and outlives the call.
     let result = unsafe { libc::syscall(libc::SYS_bpf, PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
-    check(result).map(drop)
+    check_syscall_result(result).map(drop)
 }
 
 /// Moves this process into new namespaces. A new PID namespace applies only to later children.
 pub(crate) fn unshare(namespaces: Namespaces) -> Result<(), Errno> {
     // SAFETY: only namespace flags are passed, so descriptors and memory are unaffected.
-    check(unsafe { libc::syscall(libc::SYS_unshare, namespaces.0) }).map(drop)
+    check_syscall_result(unsafe { libc::syscall(libc::SYS_unshare, namespaces.0) }).map(drop)
 }

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::root::{chown_upper, mount_by_options};
 
-    fn map() -> IdMap {
+    fn test_id_map() -> IdMap {
         let range = IdRange::new(231_072, 65_536).unwrap();
         IdMap {
             users: range,
@@ -159,7 +159,7 @@ mod tests {
 
     fn check_layer(mount: impl FnOnce(&RootLayers, &UserRemap) -> Root) {
         let dir = tempfile::tempdir().unwrap();
-        let users = UserRemap::open(map(), dir.path()).unwrap();
+        let users = UserRemap::open(test_id_map(), dir.path()).unwrap();
         assert!(fs::read_dir(dir.path()).unwrap().next().is_none(), "nothing is left");
         let path = |name: &str| dir.path().join(name);
         for name in ["lower", "upper", "work"] {
@@ -188,7 +188,7 @@ mod tests {
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| {
-                    let spaces: Vec<_> = (0..10).map(|_| create_with_network(map()).unwrap()).collect();
+                    let spaces: Vec<_> = (0..10).map(|_| create_with_network(test_id_map()).unwrap()).collect();
                     let mut all: Vec<_> = spaces
                         .iter()
                         .map(|created| rustix::fs::fstat(&created.users).unwrap().st_ino)
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn network_namespace_is_owned_by_user_namespace() {
-        let created = create_with_network(map()).unwrap();
+        let created = create_with_network(test_id_map()).unwrap();
         let owner = rustix::fs::fstat(&created.users).unwrap();
         let owner_of = sys::owner_of_namespace(created.network.as_fd()).unwrap();
         let found = rustix::fs::fstat(&owner_of).unwrap();

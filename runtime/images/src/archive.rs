@@ -11,7 +11,7 @@ use crate::error::ArchiveError;
 use sparse::PaxSparse;
 pub(crate) use sparse::Sparse;
 
-const BLOCK: usize = 512;
+const BLOCK_BYTES: usize = 512;
 
 /// Maximum length of a name or link target: Linux's `PATH_MAX`.
 pub(crate) const NAME_LIMIT: usize = 4096;
@@ -96,28 +96,36 @@ impl<R: Read> Archive<R> {
         let mut extensions = Extensions::default();
         loop {
             self.skip()?;
-            let Some(header) = self.header()? else {
+            let Some(header) = self.read_header()? else {
                 return if extensions.is_empty() {
                     Ok(None)
                 } else {
                     Err(ArchiveError::Header("an extension header without an entry"))
                 };
             };
-            let size = unsigned(&header[124..136])?;
+            let size = parse_unsigned(&header[124..136])?;
             match header[156] {
-                b'x' => set_once(&mut extensions.records, records(&self.extension(size)?)?)?,
-                b'g' => reject_global_records(&records(&self.extension(size)?)?)?,
-                b'L' => set_once(&mut extensions.long_name, until_nul(self.extension(size)?))?,
-                b'K' => set_once(&mut extensions.long_link, until_nul(self.extension(size)?))?,
-                _ => return self.entry(&header, size, extensions).map(Some),
+                b'x' => set_once(
+                    &mut extensions.records,
+                    parse_pax_records(&self.read_extension_header(size)?)?,
+                )?,
+                b'g' => reject_global_records(&parse_pax_records(&self.read_extension_header(size)?)?)?,
+                b'L' => set_once(&mut extensions.long_name, until_nul(self.read_extension_header(size)?))?,
+                b'K' => set_once(&mut extensions.long_link, until_nul(self.read_extension_header(size)?))?,
+                _ => return self.read_entry(&header, size, extensions).map(Some),
             }
         }
     }
 
-    fn entry(&mut self, header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<Entry, ArchiveError> {
-        let (mut entry, pax_sparse) = entry(header, size, extensions)?;
+    fn read_entry(
+        &mut self,
+        header: &[u8; BLOCK_BYTES],
+        size: u64,
+        extensions: Extensions,
+    ) -> Result<Entry, ArchiveError> {
+        let (mut entry, pax_sparse) = parse_entry(header, size, extensions)?;
         let old = (header[156] == b'S')
-            .then(|| self.parts_in_headers(header))
+            .then(|| self.read_sparse_map_from_headers(header))
             .transpose()?;
         self.start_content(entry.size);
         let sparse = match (old, pax_sparse) {
@@ -126,9 +134,9 @@ impl<R: Read> Archive<R> {
             }
             (old, PaxSparse::NotSparse) => old,
             (None, PaxSparse::Parts(parts)) => Some(parts),
-            (None, PaxSparse::InContent(length)) => Some(self.parts_in_content(length)?),
+            (None, PaxSparse::InContent(length)) => Some(self.read_sparse_map_from_content(length)?),
         };
-        entry.sparse = sparse.map(|sparse| sparse.checked(self.remaining)).transpose()?;
+        entry.sparse = sparse.map(|sparse| sparse.validate(self.remaining)).transpose()?;
         Ok(entry)
     }
 
@@ -144,7 +152,7 @@ impl<R: Read> Archive<R> {
 
     fn start_content(&mut self, size: u64) {
         self.remaining = size;
-        self.padding = size.next_multiple_of(BLOCK as u64) - size;
+        self.padding = size.next_multiple_of(BLOCK_BYTES as u64) - size;
     }
 
     fn skip(&mut self) -> Result<(), ArchiveError> {
@@ -156,7 +164,7 @@ impl<R: Read> Archive<R> {
         Ok(())
     }
 
-    fn extension(&mut self, size: u64) -> Result<Vec<u8>, ArchiveError> {
+    fn read_extension_header(&mut self, size: u64) -> Result<Vec<u8>, ArchiveError> {
         if size > EXTENSION_LIMIT {
             return Err(ArchiveError::Limit(format!(
                 "{EXTENSION_LIMIT} bytes in an extension header"
@@ -169,15 +177,15 @@ impl<R: Read> Archive<R> {
     }
 
     /// Reads the next header. Returns `None` at two zero blocks or EOF.
-    fn header(&mut self) -> Result<Option<[u8; BLOCK]>, ArchiveError> {
-        let Some(header) = self.block()? else {
+    fn read_header(&mut self) -> Result<Option<[u8; BLOCK_BYTES]>, ArchiveError> {
+        let Some(header) = self.read_block()? else {
             return Ok(None);
         };
         if header.iter().any(|byte| *byte != 0) {
-            check_sum(&header)?;
+            verify_checksum(&header)?;
             return Ok(Some(header));
         }
-        match self.block()? {
+        match self.read_block()? {
             Some(second) if second.iter().any(|byte| *byte != 0) => {
                 Err(ArchiveError::Header("entries after an empty block"))
             }
@@ -185,10 +193,10 @@ impl<R: Read> Archive<R> {
         }
     }
 
-    fn block(&mut self) -> Result<Option<[u8; BLOCK]>, ArchiveError> {
-        let mut block = [0; BLOCK];
+    fn read_block(&mut self) -> Result<Option<[u8; BLOCK_BYTES]>, ArchiveError> {
+        let mut block = [0; BLOCK_BYTES];
         let mut filled = 0;
-        while filled < BLOCK {
+        while filled < BLOCK_BYTES {
             match self.reader.read(&mut block[filled..]) {
                 Ok(0) if filled == 0 => return Ok(None),
                 Ok(0) => return Err(truncated()),
@@ -239,11 +247,11 @@ fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), ArchiveError> {
     }
 }
 
-fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
+fn verify_checksum(header: &[u8; BLOCK_BYTES]) -> Result<(), ArchiveError> {
     // The checksum is computed with its own field filled with spaces.
     let sum = |field: std::ops::Range<usize>| header[field].iter().map(|byte| u64::from(*byte)).sum::<u64>();
-    let found = sum(0..148) + 8 * u64::from(b' ') + sum(156..BLOCK);
-    if unsigned(&header[148..156])? == found {
+    let found = sum(0..148) + 8 * u64::from(b' ') + sum(156..BLOCK_BYTES);
+    if parse_unsigned(&header[148..156])? == found {
         Ok(())
     } else {
         Err(ArchiveError::Header(
@@ -252,7 +260,11 @@ fn check_sum(header: &[u8; BLOCK]) -> Result<(), ArchiveError> {
     }
 }
 
-fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Entry, PaxSparse), ArchiveError> {
+fn parse_entry(
+    header: &[u8; BLOCK_BYTES],
+    size: u64,
+    extensions: Extensions,
+) -> Result<(Entry, PaxSparse), ArchiveError> {
     let records = extensions.records.unwrap_or_default();
     let record = |name: &str| {
         records
@@ -261,7 +273,7 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
             .map(|(_, value)| value)
     };
     let pax_sparse = sparse::from_pax_records(&records)?;
-    let path = match sparse::name(&records) {
+    let path = match sparse::real_file_name(&records) {
         Some(real) => resolved_name(Some(real), None, Vec::new())?,
         None => resolved_name(record("path"), extensions.long_name, header_path(header))?,
     };
@@ -270,7 +282,7 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         extensions.long_link,
         until_nul(header[157..257].to_vec()),
     )?;
-    let kind = kind(header[156], &path);
+    let kind = entry_kind(header[156], &path);
     if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, Kind::File)) {
         return Err(ArchiveError::Header("a sparse map for an entry that is not a file"));
     }
@@ -279,14 +291,14 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         return Err(ArchiveError::Header("content for an entry that is not a file"));
     }
     let id = |name: &str, field: &[u8]| -> Result<u32, ArchiveError> {
-        let value = record(name).map_or_else(|| unsigned(field), |value| decimal(value))?;
+        let value = record(name).map_or_else(|| parse_unsigned(field), |value| parse_decimal(value))?;
         u32::try_from(value)
             .ok()
             .filter(|id| *id != u32::MAX)
             .ok_or(ArchiveError::Header("UID or GID out of range"))
     };
     let number = |field: &[u8]| -> Result<u32, ArchiveError> {
-        u32::try_from(unsigned(field)?).map_err(|_| ArchiveError::Header("number out of range"))
+        u32::try_from(parse_unsigned(field)?).map_err(|_| ArchiveError::Header("number out of range"))
     };
     let is_device = matches!(kind, Kind::CharacterDevice | Kind::BlockDevice);
     let entry = Entry {
@@ -295,8 +307,8 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
         uid: id("uid", &header[108..116])?,
         gid: id("gid", &header[116..124])?,
         modified: match record("mtime") {
-            Some(value) => time(value)?,
-            None => (signed(&header[136..148])?, 0),
+            Some(value) => parse_pax_time(value)?,
+            None => (parse_signed(&header[136..148])?, 0),
         },
         size,
         device: if is_device {
@@ -318,7 +330,7 @@ fn entry(header: &[u8; BLOCK], size: u64, extensions: Extensions) -> Result<(Ent
 /// The entry's size. A PAX record supplies it when it does not fit in the header.
 fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveError> {
     let Some(value) = record else { return Ok(size) };
-    let pax_size = decimal(value)?;
+    let pax_size = parse_decimal(value)?;
     if i64::try_from(pax_size).is_err() {
         return Err(BAD_RECORD);
     }
@@ -347,7 +359,7 @@ fn resolved_name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>
     Ok(name)
 }
 
-fn header_path(header: &[u8; BLOCK]) -> Vec<u8> {
+fn header_path(header: &[u8; BLOCK_BYTES]) -> Vec<u8> {
     let name = until_nul(header[0..100].to_vec());
     let prefix = match (&header[257..263], &header[508..512]) {
         (b"ustar\0", b"tar\0") => &header[345..476],
@@ -369,7 +381,7 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn kind(flag: u8, path: &[u8]) -> Kind {
+fn entry_kind(flag: u8, path: &[u8]) -> Kind {
     match flag {
         // Old archives mark directories with a trailing slash.
         b'0' | b'\0' | b'7' if path.ends_with(b"/") => Kind::Directory,
@@ -386,12 +398,12 @@ fn kind(flag: u8, path: &[u8]) -> Kind {
 
 const BAD_NUMBER: ArchiveError = ArchiveError::Header("an invalid number in a header");
 
-fn unsigned(field: &[u8]) -> Result<u64, ArchiveError> {
-    u64::try_from(signed(field)?).map_err(|_| ArchiveError::Header("a negative number in a header"))
+fn parse_unsigned(field: &[u8]) -> Result<u64, ArchiveError> {
+    u64::try_from(parse_signed(field)?).map_err(|_| ArchiveError::Header("a negative number in a header"))
 }
 
 /// Parses a numeric field: octal, or base-256 if the top bit of the first byte is set.
-fn signed(field: &[u8]) -> Result<i64, ArchiveError> {
+fn parse_signed(field: &[u8]) -> Result<i64, ArchiveError> {
     if field[0] & 0x80 != 0 {
         let negative = field[0] & 0x40 != 0;
         let first = if negative { field[0] } else { field[0] & 0x7f };
@@ -418,14 +430,14 @@ fn signed(field: &[u8]) -> Result<i64, ArchiveError> {
 
 const BAD_RECORD: ArchiveError = ArchiveError::Header("a damaged extension header");
 
-fn decimal(value: &[u8]) -> Result<u64, ArchiveError> {
+fn parse_decimal(value: &[u8]) -> Result<u64, ArchiveError> {
     let valid = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     let text = str::from_utf8(value).map_err(|_| BAD_RECORD)?;
     valid.then(|| text.parse().ok()).flatten().ok_or(BAD_RECORD)
 }
 
 /// Seconds since 1970 with an optional sign and fraction.
-fn time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
+fn parse_pax_time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
     /// Fractional digits kept, for nanosecond precision.
     const DIGITS: usize = 9;
     let (whole, fraction) = match value.iter().position(|byte| *byte == b'.') {
@@ -436,7 +448,7 @@ fn time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
         Some(whole) => (true, whole),
         None => (false, whole),
     };
-    let seconds = i64::try_from(decimal(whole)?).map_err(|_| BAD_RECORD)?;
+    let seconds = i64::try_from(parse_decimal(whole)?).map_err(|_| BAD_RECORD)?;
     if !fraction.iter().all(u8::is_ascii_digit) {
         return Err(BAD_RECORD);
     }
@@ -453,11 +465,11 @@ fn time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
 }
 
 /// Parses PAX records, `LENGTH KEY=VALUE\n`, where the length covers the whole record.
-fn records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
+fn parse_pax_records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
     let mut found = Records::new();
     while !bytes.is_empty() {
         let space = bytes.iter().position(|byte| *byte == b' ').ok_or(BAD_RECORD)?;
-        let length = usize::try_from(decimal(&bytes[..space])?).map_err(|_| BAD_RECORD)?;
+        let length = usize::try_from(parse_decimal(&bytes[..space])?).map_err(|_| BAD_RECORD)?;
         let record = bytes.get(space + 1..length).ok_or(BAD_RECORD)?;
         let record = record.strip_suffix(b"\n").ok_or(BAD_RECORD)?;
         let equals = record.iter().position(|byte| *byte == b'=').ok_or(BAD_RECORD)?;

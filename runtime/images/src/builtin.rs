@@ -42,7 +42,7 @@ pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
     fs::set_permissions(&staging, fs::Permissions::from_mode(0o755))?;
     let libraries = Libraries::find(executable)?;
     fs::copy(executable, staging.join("run"))?;
-    let loader = libraries::loader(executable)?;
+    let loader = libraries::read_elf_interpreter(executable)?;
     fs::copy(loader.as_deref().unwrap_or(executable), staging.join("loader"))?;
     let flat = |path: &Path| path.file_name().map(|name| staging.join(name));
     for (inside, file) in &libraries.files {
@@ -136,7 +136,7 @@ impl ImageStore {
         // After a panic, the next caller builds the image.
         let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_built {
-            ensure(self, existing_or_self(&builtin.executable), &builtin.name)?;
+            build_if_outdated(self, existing_or_self(&builtin.executable), &builtin.name)?;
             *is_built = true;
         }
         Ok(())
@@ -145,9 +145,14 @@ impl ImageStore {
 
 /// Builds the image unless it exists and came from the same executable. A user's image with the same name is
 /// not replaced.
-fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
-    let failed = || ImageError::io(format!("creating the image {:?} from {executable:?}", name.familiar()));
-    let origin = origin(executable).map_err(failed())?;
+fn build_if_outdated(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
+    let failed = || {
+        ImageError::io(format!(
+            "creating the image {:?} from {executable:?}",
+            name.familiar_string()
+        ))
+    };
+    let origin = executable_fingerprint(executable).map_err(failed())?;
     if let Some(image) = store.image_by_name(name) {
         let from = image.config.labels.get(ORIGIN_LABEL);
         if from.is_none_or(|from| *from == origin && store.check_layers(&image).is_ok()) {
@@ -167,7 +172,7 @@ fn ensure(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(),
 }
 
 /// A fingerprint of the file's metadata, which detects changes without reading the content.
-fn origin(executable: &Path) -> io::Result<String> {
+fn executable_fingerprint(executable: &Path) -> io::Result<String> {
     let found = fs::metadata(executable)?;
     let mut parts = LengthPrefixedHasher::default();
     for number in [

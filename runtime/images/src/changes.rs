@@ -5,7 +5,7 @@ mod lexer;
 use berth_wire::docker::{Empty, HealthConfig, ImageConfig, PathSet, Words};
 use berth_wire::signal;
 
-use crate::dockerfile::json_list;
+use crate::dockerfile::parse_json_string_array;
 use lexer::ShellToken;
 use lexer::{ExpansionScope, single_token, split};
 
@@ -38,7 +38,7 @@ pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), 
     for line in changes.iter().flat_map(|change| change.lines()) {
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
-            change(config, line, &[], '\\')?;
+            apply_instruction(config, line, &[], '\\')?;
         }
     }
     Ok(())
@@ -49,7 +49,12 @@ pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), 
 ///
 /// # Errors
 /// If the instruction is malformed or cannot be applied to an existing image.
-pub fn change(config: &mut ImageConfig, line: &str, arguments: &[String], escape: char) -> Result<(), ChangeError> {
+pub fn apply_instruction(
+    config: &mut ImageConfig,
+    line: &str,
+    arguments: &[String],
+    escape: char,
+) -> Result<(), ChangeError> {
     let (name, text) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let text = text.trim();
     let variables = [arguments, config.env.as_slice()].concat();
@@ -70,12 +75,12 @@ pub fn change(config: &mut ImageConfig, line: &str, arguments: &[String], escape
             // A variable may expand to zero or more ports.
             let args = parse_arg_strings("EXPOSE", text, scope)?;
             for word in args.iter().flat_map(|word| word.split_whitespace()) {
-                expose(&mut config.exposed_ports, word)
+                add_exposed_ports(&mut config.exposed_ports, word)
                     .ok_or_else(|| invalid_arguments("EXPOSE", "not a port", word))?;
             }
         }
         "VOLUME" => {
-            let paths = match json_list(text) {
+            let paths = match parse_json_string_array(text) {
                 Some(paths) => {
                     let paths = paths.iter().map(|path| lexer::expand(path, scope));
                     let paths: Result<Vec<String>, _> = paths.collect();
@@ -105,8 +110,8 @@ pub fn change(config: &mut ImageConfig, line: &str, arguments: &[String], escape
             }
             config.stop_signal = signal;
         }
-        "HEALTHCHECK" => config.healthcheck = Some(health_check(text)?),
-        "ONBUILD" => on_build(config, text)?,
+        "HEALTHCHECK" => config.healthcheck = Some(parse_health_check(text)?),
+        "ONBUILD" => add_onbuild_trigger(config, text)?,
         _ => return Err(ChangeError::Unknown(name.to_ascii_lowercase())),
     }
     Ok(())
@@ -155,7 +160,9 @@ fn parse_command(instruction: &'static str, text: &str, shell: Option<&[String]>
     if text.is_empty() {
         return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
-    Ok(Words(json_list(text).unwrap_or_else(|| shell_command(text, shell))))
+    Ok(Words(
+        parse_json_string_array(text).unwrap_or_else(|| shell_command(text, shell)),
+    ))
 }
 
 /// Builds the argv that runs `text` in a shell.
@@ -232,7 +239,7 @@ fn set_variable(env: &mut Vec<String>, key: &str, value: &str) {
 }
 
 /// Adds a port spec such as `80`, `53/udp` or `8000-8010/tcp`. A host port, as in `8080:80`, is ignored.
-fn expose(ports: &mut PathSet, spec: &str) -> Option<()> {
+fn add_exposed_ports(ports: &mut PathSet, spec: &str) -> Option<()> {
     let spec = spec.rsplit(':').next().unwrap_or(spec);
     let (range, protocol) = spec.split_once('/').unwrap_or((spec, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
@@ -277,7 +284,7 @@ fn resolve_workdir(current: &str, path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-fn on_build(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
+fn add_onbuild_trigger(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
     let trigger = text.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     match trigger.as_str() {
         "" => Err(invalid_arguments("ONBUILD", "arguments are missing", text)),
@@ -290,7 +297,7 @@ fn on_build(config: &mut ImageConfig, text: &str) -> Result<(), ChangeError> {
 }
 
 /// `NONE`, or `[--OPTION=VALUE …] CMD command`.
-fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
+fn parse_health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     let mut check = HealthConfig::default();
     let mut rest = text;
     while let Some(option) = rest.strip_prefix("--") {
@@ -312,7 +319,7 @@ fn health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     match (kind.to_ascii_uppercase().as_str(), arguments) {
         ("NONE", "") => check.test = vec!["NONE".to_owned()],
         ("CMD", arguments) if !arguments.is_empty() => {
-            check.test = match json_list(arguments) {
+            check.test = match parse_json_string_array(arguments) {
                 Some(list) => std::iter::once("CMD".to_owned()).chain(list).collect(),
                 None => vec!["CMD-SHELL".to_owned(), arguments.to_owned()],
             };

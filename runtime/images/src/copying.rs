@@ -57,7 +57,7 @@ impl CopyFilter {
     }
 }
 
-fn slices(paths: &[Vec<u8>]) -> Vec<&[u8]> {
+fn as_byte_slices(paths: &[Vec<u8>]) -> Vec<&[u8]> {
     paths.iter().map(Vec::as_slice).collect()
 }
 
@@ -65,7 +65,7 @@ impl CopySource {
     fn pack(&self, mode: PackMode, writer: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Contents(directory, filter) => {
-                let filter = (slices(&filter.included), slices(&filter.excluded));
+                let filter = (as_byte_slices(&filter.included), as_byte_slices(&filter.excluded));
                 pack_filtered(directory, mode, (&filter.0, &filter.1), writer)?;
             }
             Self::File(parent, name, dest_name) => pack_file(parent, name, dest_name, (mode, None), writer)?,

@@ -110,7 +110,7 @@ impl ImageStore {
             |error| failed()(error),
         );
         let result = result.and_then(|layer| {
-            let parent = self.document(image)?;
+            let parent = self.config_document(image)?;
             let document = ConfigDocument::child_of(&parent, config, (comment, author, created_by), &layer.diff_id);
             self.add_layer_and_image(&temp_dir, layer, reference, document)
         });

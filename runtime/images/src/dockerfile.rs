@@ -139,7 +139,7 @@ impl Instruction {
     /// The arguments, if they are a JSON array.
     #[must_use]
     pub fn json_arguments(&self) -> Option<Vec<String>> {
-        json_list(&self.arguments)
+        parse_json_string_array(&self.arguments)
     }
 
     /// The value of a flag.
@@ -152,11 +152,11 @@ impl Instruction {
 }
 
 /// Parses a JSON string array (exec form). Trailing text is ignored, since comments are common there.
-pub(crate) fn json_list(text: &str) -> Option<Vec<String>> {
-    json_list_of(text)
+pub(crate) fn parse_json_string_array(text: &str) -> Option<Vec<String>> {
+    parse_json_array(text)
 }
 
-fn json_list_of<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>> {
+fn parse_json_array<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>> {
     let text = text.trim();
     if !text.starts_with('[') {
         return None;
@@ -186,7 +186,10 @@ fn flag_error(name: &str, value: Option<&str>, previous: &[(String, Option<Strin
 fn arguments_error(keyword: Keyword, text: &str, escape: char) -> Option<&'static str> {
     let takes_lists = [Keyword::Add, Keyword::Copy, Keyword::Shell, Keyword::Volume].contains(&keyword)
         || [Keyword::Cmd, Keyword::Entrypoint, Keyword::Run].contains(&keyword);
-    if takes_lists && json_list(text).is_none() && json_list_of::<serde::de::IgnoredAny>(text).is_some() {
+    if takes_lists
+        && parse_json_string_array(text).is_none()
+        && parse_json_array::<serde::de::IgnoredAny>(text).is_some()
+    {
         return Some("when using JSON array syntax, arrays must be comprised of strings only");
     }
     let has_no_name = || {
@@ -292,11 +295,12 @@ fn parse_instruction(
     }
     let nested = rest.split_whitespace().next().unwrap_or_default().parse::<Keyword>();
     let trigger_accepts_heredocs = keyword == Keyword::OnBuild && nested.is_ok_and(Keyword::accepts_heredocs);
-    let documents = if (keyword.accepts_heredocs() || trigger_accepts_heredocs) && json_list(rest).is_none() {
-        read_heredocs(rest, lines, escape).map_err(failed)?
-    } else {
-        Vec::new()
-    };
+    let documents =
+        if (keyword.accepts_heredocs() || trigger_accepts_heredocs) && parse_json_string_array(rest).is_none() {
+            read_heredocs(rest, lines, escape).map_err(failed)?
+        } else {
+            Vec::new()
+        };
     Ok(Instruction {
         line,
         keyword,

@@ -38,11 +38,11 @@ fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix:
 /// Removes the top level of entries in `base`. Returns true if another pass is needed.
 fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
     let mut found = false;
-    for (name, kind) in entries(base)? {
+    for (name, kind) in list_entries(base)? {
         found = true;
         if kind == FileType::Directory {
             let directory = open(base, &name)?;
-            for (inner, kind) in entries(&directory)? {
+            for (inner, kind) in list_entries(&directory)? {
                 if kind == FileType::Directory {
                     move_up(&directory, &inner, base, moved)?;
                 } else {
@@ -57,7 +57,7 @@ fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
     Ok(found)
 }
 
-fn entries(directory: &OwnedFd) -> io::Result<Vec<(CString, FileType)>> {
+fn list_entries(directory: &OwnedFd) -> io::Result<Vec<(CString, FileType)>> {
     let mut found = Vec::new();
     for entry in Dir::read_from(directory)? {
         let entry = entry?;

@@ -9,7 +9,7 @@ use flate2::write::DeflateEncoder;
 use flate2::{Compression, Crc};
 
 /// A fast compression level, because a client is waiting for the result.
-const LEVEL: Compression = Compression::new(2);
+const COMPRESSION_LEVEL: Compression = Compression::new(2);
 
 /// Size of the independently compressed blocks. Larger blocks barely improve the ratio, and changing the size
 /// changes archive digests.
@@ -44,7 +44,7 @@ impl Worker {
         let ((blocks, input), (output, compressed)) = (channel::<Vec<u8>>(), channel());
         // The thread exits when its input channel closes.
         thread::Builder::new().name("gzip".to_owned()).spawn(move || {
-            let mut encoder = DeflateEncoder::new(Vec::new(), LEVEL);
+            let mut encoder = DeflateEncoder::new(Vec::new(), COMPRESSION_LEVEL);
             for block in input {
                 if output.send(compress_block(&mut encoder, &block)).is_err() {
                     return;

@@ -33,7 +33,9 @@ mod throttle;
 mod unpack;
 
 pub use builtin::install_program;
-pub use changes::{ChangeError, change as change_config, expand, expand_heredoc, shell_command, shell_split};
+pub use changes::{
+    ChangeError, apply_instruction as change_config, expand, expand_heredoc, shell_command, shell_split,
+};
 pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file};
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
 pub use digest::{Writer as DigestWriter, sha256 as digest_of};
@@ -45,7 +47,7 @@ pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
 pub use id_map::IdMapping;
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
-pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text, pack_text_as};
+pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text, pack_text_with_owner};
 pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};
 pub use permissions::ChmodSpec;
 pub use platform::{is_host_platform, parse_platform};

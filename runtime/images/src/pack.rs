@@ -69,7 +69,7 @@ pub fn pack_directory(
     };
     // Without a prefix the root gets no entry, since its only name is the host's directory name.
     if !prefix.is_empty() {
-        packer.tar_header(
+        packer.write_tar_header(
             &[prefix, b"/"].concat(),
             b"",
             &stat,
@@ -77,7 +77,7 @@ pub fn pack_directory(
             &read_xattrs(directory.as_fd()),
         )?;
     }
-    packer.directory(&directory, prefix, b"", 0)
+    packer.write_directory(&directory, prefix, b"", 0)
 }
 
 /// Like [`pack_directory`] without a prefix, but restricted to the paths in `only` and their parent
@@ -97,7 +97,7 @@ pub(crate) fn pack_filtered(
         links: BTreeMap::new(),
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    packer.directory(directory, b"", b"", 0)
+    packer.write_directory(directory, b"", b"", 0)
 }
 
 /// Archives a single file, link or device as `entry_name`.
@@ -164,7 +164,7 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    fn directory(&mut self, directory: &OwnedFd, prefix: &[u8], relative: &[u8], depth: usize) -> io::Result<()> {
+    fn write_directory(&mut self, directory: &OwnedFd, prefix: &[u8], relative: &[u8], depth: usize) -> io::Result<()> {
         if depth > DEPTH_LIMIT {
             return Err(io::Error::other("a directory is too deep"));
         }
@@ -177,11 +177,11 @@ impl Packer<'_> {
         }
         names.sort();
         for name in names {
-            let relative = join(relative, &name);
+            let relative = join_path(relative, &name);
             if self.skip.contains(&relative.as_slice()) || !self.is_included(&relative) {
                 continue;
             }
-            self.write_entry(directory, &name, &join(prefix, &name), &relative, depth)?;
+            self.write_entry(directory, &name, &join_path(prefix, &name), &relative, depth)?;
         }
         Ok(())
     }
@@ -216,32 +216,32 @@ impl Packer<'_> {
                 let opened = match self.open(parent, name, OFlags::DIRECTORY) {
                     Err(Errno::XDEV) => {
                         let stat = self.mount_point_stat(&stat);
-                        return self.tar_header(&path, b"", &stat, FileType::Directory, &[]);
+                        return self.write_tar_header(&path, b"", &stat, FileType::Directory, &[]);
                     }
                     Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
                     opened => opened?,
                 };
                 let xattrs = read_xattrs(opened.as_fd());
-                self.tar_header(&path, b"", &fstat(&opened)?, FileType::Directory, &xattrs)?;
+                self.write_tar_header(&path, b"", &fstat(&opened)?, FileType::Directory, &xattrs)?;
                 if self.mode == PackMode::Layer && is_opaque(&opened) {
-                    self.whiteout(&join(entry_name, b".wh..wh..opq"), &stat)?;
+                    self.write_whiteout(&join_path(entry_name, b".wh..wh..opq"), &stat)?;
                 }
-                self.directory(&opened, entry_name, relative, depth + 1)
+                self.write_directory(&opened, entry_name, relative, depth + 1)
             }
             FileType::RegularFile => self.write_file(parent, name, entry_name, &stat),
             FileType::Symlink => {
                 let text = readlinkat(parent, name, Vec::new())?;
-                self.tar_header(entry_name, text.as_bytes(), &stat, FileType::Symlink, &[])
+                self.write_tar_header(entry_name, text.as_bytes(), &stat, FileType::Symlink, &[])
             }
             FileType::CharacterDevice if self.mode == PackMode::Layer && stat.st_rdev == 0 => {
                 let (parent_path, last) = match entry_name.iter().rposition(|byte| *byte == b'/') {
                     Some(slash) => (&entry_name[..slash], &entry_name[slash + 1..]),
                     None => (&b""[..], entry_name),
                 };
-                self.whiteout(&join(parent_path, &[b".wh.", last].concat()), &stat)
+                self.write_whiteout(&join_path(parent_path, &[b".wh.", last].concat()), &stat)
             }
             kind @ (FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo) => {
-                self.tar_header(entry_name, b"", &stat, kind, &[])
+                self.write_tar_header(entry_name, b"", &stat, kind, &[])
             }
             // Tar cannot represent sockets.
             FileType::Socket | FileType::Unknown => Ok(()),
@@ -275,14 +275,14 @@ impl Packer<'_> {
             }
             self.links.insert(key, entry_name.to_vec());
         }
-        self.tar_header(
+        self.write_tar_header(
             entry_name,
             b"",
             &stat,
             FileType::RegularFile,
             &read_xattrs(opened.as_fd()),
         )?;
-        self.write_content(opened, size(&stat))
+        self.write_content(opened, file_size(&stat))
     }
 
     /// Writes exactly the size declared in the header, truncating or zero-padding if the file changes meanwhile.
@@ -307,10 +307,10 @@ impl Packer<'_> {
             self.writer.write_all(&self.buffer[..count])?;
             remaining -= count as u64;
         }
-        self.pad(size)
+        self.write_padding(size)
     }
 
-    fn pad(&mut self, size: u64) -> io::Result<()> {
+    fn write_padding(&mut self, size: u64) -> io::Result<()> {
         self.writer.write_all(padding(size))
     }
 
@@ -338,33 +338,38 @@ impl Packer<'_> {
 
     fn write_hard_link(&mut self, entry_name: &[u8], first: &[u8], stat: &Stat) -> io::Result<()> {
         let stat = &self.normalize_stat(stat);
-        self.pax_records(entry_name, first, stat, 0, &[])?;
-        let block = header(entry_name, first, &stat.into(), b'1', 0);
+        self.write_pax_records(entry_name, first, stat, 0, &[])?;
+        let block = encode_ustar_header(entry_name, first, &stat.into(), b'1', 0);
         self.writer.write_all(&block)
     }
 
     /// Writes a whiteout entry, with no owner or timestamp.
-    fn whiteout(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
+    fn write_whiteout(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let mut mark = *stat;
         (mark.st_mode, mark.st_rdev) = (0, 0);
         (mark.st_uid, mark.st_gid) = (0, 0);
         (mark.st_mtime, mark.st_mtime_nsec) = (0, 0);
-        self.pax_records(entry_name, b"", &mark, 0, &[])?;
-        self.writer
-            .write_all(&header(entry_name, b"", &HeaderFields::from(&mark), b'0', 0))
+        self.write_pax_records(entry_name, b"", &mark, 0, &[])?;
+        self.writer.write_all(&encode_ustar_header(
+            entry_name,
+            b"",
+            &HeaderFields::from(&mark),
+            b'0',
+            0,
+        ))
     }
 
     /// Writes an empty file with the owner and mtime from `stat`.
     fn write_empty_file(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let stat = &self.normalize_stat(stat);
-        self.pax_records(entry_name, b"", stat, 0, &[])?;
+        self.write_pax_records(entry_name, b"", stat, 0, &[])?;
         let mut plain = *stat;
         plain.st_rdev = 0;
-        let block = header(entry_name, b"", &HeaderFields::from(&plain), b'0', 0);
+        let block = encode_ustar_header(entry_name, b"", &HeaderFields::from(&plain), b'0', 0);
         self.writer.write_all(&block)
     }
 
-    fn tar_header(
+    fn write_tar_header(
         &mut self,
         entry_name: &[u8],
         link: &[u8],
@@ -373,7 +378,7 @@ impl Packer<'_> {
         attributes: &[(Vec<u8>, Vec<u8>)],
     ) -> io::Result<()> {
         let (typeflag, size) = match kind {
-            FileType::RegularFile => (b'0', size(stat)),
+            FileType::RegularFile => (b'0', file_size(stat)),
             FileType::Symlink => (b'2', 0),
             FileType::CharacterDevice => (b'3', 0),
             FileType::BlockDevice => (b'4', 0),
@@ -387,13 +392,13 @@ impl Packer<'_> {
                 ids.xattr_to_container(name, value);
             }
         }
-        self.pax_records(entry_name, link, stat, size, &attributes)?;
-        let block = header(entry_name, link, &stat.into(), typeflag, size);
+        self.write_pax_records(entry_name, link, stat, size, &attributes)?;
+        let block = encode_ustar_header(entry_name, link, &stat.into(), typeflag, size);
         self.writer.write_all(&block)
     }
 
     /// Writes a PAX header for values that do not fit the ustar header.
-    fn pax_records(
+    fn write_pax_records(
         &mut self,
         entry_name: &[u8],
         link: &[u8],
@@ -427,10 +432,10 @@ impl Packer<'_> {
             return Ok(());
         }
         let length = records.len() as u64;
-        let block = header(b"PaxHeaders/entry", b"", &stat.into(), b'x', length);
+        let block = encode_ustar_header(b"PaxHeaders/entry", b"", &stat.into(), b'x', length);
         self.writer.write_all(&block)?;
         self.writer.write_all(&records)?;
-        self.pad(length)
+        self.write_padding(length)
     }
 }
 
@@ -440,11 +445,11 @@ const MAX_NAME_BYTES: usize = 100;
 /// The largest UID or GID that fits a 7-digit octal ustar field.
 const MAX_USTAR_ID: u32 = 0o7_777_777;
 
-fn size(stat: &Stat) -> u64 {
+fn file_size(stat: &Stat) -> u64 {
     u64::try_from(stat.st_size).unwrap_or_default()
 }
 
-fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
+fn join_path(path: &[u8], name: &[u8]) -> Vec<u8> {
     if path.is_empty() {
         return name.to_vec();
     }
@@ -496,11 +501,17 @@ pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
     if size >= OCTAL_LIMIT {
         let mut records = Vec::new();
         push_pax_record(&mut records, b"size", size.to_string().as_bytes());
-        bytes.extend_from_slice(&header(b"PaxHeaders/entry", b"", &fields, b'x', records.len() as u64));
+        bytes.extend_from_slice(&encode_ustar_header(
+            b"PaxHeaders/entry",
+            b"",
+            &fields,
+            b'x',
+            records.len() as u64,
+        ));
         records.resize(records.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
         bytes.extend_from_slice(&records);
     }
-    bytes.extend_from_slice(&header(name.as_bytes(), b"", &fields, b'0', size));
+    bytes.extend_from_slice(&encode_ustar_header(name.as_bytes(), b"", &fields, b'0', size));
     bytes
 }
 
@@ -519,7 +530,13 @@ pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<(
 ///
 /// # Errors
 /// If writing fails or the name is too long.
-pub fn pack_text_as(name: &str, text: &str, owner: (u32, u32), mode: u32, writer: &mut dyn Write) -> io::Result<()> {
+pub fn pack_text_with_owner(
+    name: &str,
+    text: &str,
+    owner: (u32, u32),
+    mode: u32,
+    writer: &mut dyn Write,
+) -> io::Result<()> {
     if name.len() > MAX_NAME_BYTES {
         return Err(io::Error::other(format!(
             "{name}: the path is longer than {MAX_NAME_BYTES} bytes"
@@ -531,7 +548,7 @@ pub fn pack_text_as(name: &str, text: &str, owner: (u32, u32), mode: u32, writer
         ..HeaderFields::default()
     };
     let size = text.len() as u64;
-    writer.write_all(&header(name.as_bytes(), b"", &fields, b'0', size))?;
+    writer.write_all(&encode_ustar_header(name.as_bytes(), b"", &fields, b'0', size))?;
     writer.write_all(text.as_bytes())?;
     writer.write_all(padding(size))
 }
@@ -542,7 +559,13 @@ pub(crate) fn padding(size: u64) -> &'static [u8] {
     if over == 0 { &[] } else { &[0; TAR_BLOCK_BYTES][over..] }
 }
 
-fn header(entry_name: &[u8], link: &[u8], fields: &HeaderFields, typeflag: u8, size: u64) -> [u8; TAR_BLOCK_BYTES] {
+fn encode_ustar_header(
+    entry_name: &[u8],
+    link: &[u8],
+    fields: &HeaderFields,
+    typeflag: u8,
+    size: u64,
+) -> [u8; TAR_BLOCK_BYTES] {
     let mut block = [0; TAR_BLOCK_BYTES];
     let text = |block: &mut [u8; TAR_BLOCK_BYTES], at: usize, text: &[u8]| {
         let length = text.len().min(MAX_NAME_BYTES);

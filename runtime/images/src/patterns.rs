@@ -211,14 +211,14 @@ fn parse_rule(line: &str) -> Result<(bool, Vec<Vec<GlobToken>>), PatternError> {
     if path.is_empty() {
         return Err(PatternError::EmptyNegation);
     }
-    let tokens = parse_glob(&clean(path).join("/"))?;
+    let tokens = parse_glob(&normalized_components(path).join("/"))?;
     let parts = tokens.split(|token| *token == GlobToken::Literal('/'));
     let parts = parts.map(<[GlobToken]>::to_vec).filter(|part| !part.is_empty());
     Ok((is_exclusion, parts.collect()))
 }
 
 /// Splits a path into components, resolving `.` and `..`.
-fn clean(path: &str) -> Vec<String> {
+fn normalized_components(path: &str) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     for part in path.split('/') {
         match part {

@@ -67,14 +67,14 @@ impl FromStr for ChmodSpec {
         }
         let mut changes = [None; MAX_CLAUSES];
         for (slot, part) in changes.iter_mut().zip(parts) {
-            let change = clause(part);
+            let change = parse_clause(part);
             *slot = Some(change.ok_or_else(|| format!("invalid chmod parameter: '{text}': {part:?} is not valid"))?);
         }
         Ok(Self::Symbolic(changes))
     }
 }
 
-fn clause(part: &str) -> Option<ChmodClause> {
+fn parse_clause(part: &str) -> Option<ChmodClause> {
     let at = part.find(['+', '-', '='])?;
     let (who, rest) = part.split_at(at);
     let mut class_mask = 0;

@@ -190,7 +190,7 @@ impl Reference {
 
     /// Docker's short ("familiar") form: omits the default registry and namespace, but keeps the tag or digest.
     #[must_use]
-    pub fn familiar(&self) -> String {
+    pub fn familiar_string(&self) -> String {
         format!("{}{}", self.familiar_name(), self.version)
     }
 
@@ -305,7 +305,7 @@ mod tests {
             let columns: Vec<_> = line.split_whitespace().collect();
             let reference = Reference::parse(columns[0]).unwrap();
             assert_eq!(reference.to_string(), columns[1]);
-            assert_eq!(reference.familiar(), columns[2]);
+            assert_eq!(reference.familiar_string(), columns[2]);
             for spelling in &columns[1..] {
                 assert_eq!(Reference::parse(spelling).as_ref(), Ok(&reference));
             }
@@ -317,7 +317,7 @@ mod tests {
         let digest = format!("sha256:{}", "0a".repeat(32));
         for text in [format!("app@{digest}"), format!("docker.io/library/app:1@{digest}")] {
             let reference = Reference::parse(&text).unwrap();
-            assert_eq!(reference.familiar(), format!("app@{digest}"));
+            assert_eq!(reference.familiar_string(), format!("app@{digest}"));
             assert_eq!(reference.to_string(), format!("docker.io/library/app@{digest}"));
             assert_eq!((reference.tag(), reference.digest()), (None, Some(digest.as_str())));
             let error = Reference::parse_tag_target(&text).unwrap_err().to_string();
@@ -328,7 +328,7 @@ mod tests {
             (tagged.registry(), tagged.repository(), tagged.version()),
             ("localhost:5000", "a/b", "1")
         );
-        assert_eq!(tagged.with_tag("2").unwrap().familiar(), "localhost:5000/a/b:2");
+        assert_eq!(tagged.with_tag("2").unwrap().familiar_string(), "localhost:5000/a/b:2");
         tagged.with_tag("a b").unwrap_err();
     }
 

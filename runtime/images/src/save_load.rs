@@ -19,7 +19,7 @@ use crate::incoming::IncomingLayer;
 use crate::outgoing::OutgoingImage;
 use crate::pack::{end_archive, file_header, padding};
 use crate::reference::Reference;
-use crate::store::{Image, ImageStore, architecture, hex};
+use crate::store::{Image, ImageStore, architecture, digest_hex};
 
 /// Maximum number of entries in an image archive.
 const MAX_ARCHIVE_ENTRIES: usize = 100_000;
@@ -81,7 +81,7 @@ impl ImageStore {
     /// Resolves a reference to the IDs of the images to save, each with the name to save it under.
     fn resolve_for_save(&self, text: &str) -> Result<Vec<(String, Option<Reference>)>, ImageError> {
         if is_repository(text)
-            && let Ok(names) = self.tags_in(text)
+            && let Ok(names) = self.tags_in_repository(text)
         {
             let images = names
                 .into_iter()
@@ -114,7 +114,7 @@ impl ImageStore {
             let images = list_images(&members)?;
             images
                 .into_iter()
-                .map(|image| self.load_one(&members, image, &mut on_layer))
+                .map(|image| self.load_image(&members, image, &mut on_layer))
                 .collect()
         });
         self.remove_temp(&temp_dir);
@@ -124,7 +124,7 @@ impl ImageStore {
         loaded
     }
 
-    fn load_one(
+    fn load_image(
         &self,
         members: &ExtractedArchive,
         found: ArchivedImage,
@@ -188,11 +188,11 @@ impl PreparedSave {
         };
         let mut saved = Vec::new();
         for (image, names) in &self.0 {
-            let blob = |digest: &str| format!("blobs/sha256/{}", hex(digest));
+            let blob = |digest: &str| format!("blobs/sha256/{}", digest_hex(digest));
             index.manifests.extend(index_descriptors(&image.descriptor, names));
             saved.push(DockerManifestEntry {
                 config: blob(&image.config_descriptor.digest),
-                repo_tags: Some(names.iter().map(Reference::familiar).collect()),
+                repo_tags: Some(names.iter().map(Reference::familiar_string).collect()),
                 layers: image.layers.iter().map(|layer| blob(&layer.archive.digest)).collect(),
             });
         }
@@ -206,14 +206,18 @@ impl PreparedSave {
                 (&image.config_descriptor, &image.config),
             ] {
                 if written.insert(&descriptor.digest) {
-                    write_bytes(writer, &format!("blobs/sha256/{}", hex(&descriptor.digest)), bytes)?;
+                    write_bytes(
+                        writer,
+                        &format!("blobs/sha256/{}", digest_hex(&descriptor.digest)),
+                        bytes,
+                    )?;
                 }
             }
             for layer in &image.layers {
                 if written.insert(&layer.archive.digest) {
                     let size = layer.archive.size;
                     writer.write_all(&file_header(
-                        &format!("blobs/sha256/{}", hex(&layer.archive.digest)),
+                        &format!("blobs/sha256/{}", digest_hex(&layer.archive.digest)),
                         size,
                     ))?;
                     layer.write(writer)?;

@@ -43,9 +43,9 @@ pub use build_cache::BuildCacheEntry;
 pub(crate) use config::ConfigDocument;
 pub use config::ImageHistoryEntry;
 pub use config::architecture;
-pub(crate) use files::{create_directory, hex, write_atomic};
+pub(crate) use files::{create_directory, digest_hex, write_atomic};
 pub use layers::LayerPin;
-use layers::{Layer, Pins};
+use layers::{Layer, LayerPinCounts};
 pub use pending_images::{BuildTempDir, BuiltLayer, PendingImage, drop_mount_points};
 pub use removal::{ImageUser, RemoveImageOptions, RemovedImageItem};
 
@@ -112,7 +112,7 @@ pub struct ImageStore {
     /// Serializes modifications. It may be held across disk I/O; readers do not take it.
     write_lock: Mutex<()>,
     state: Mutex<State>,
-    pins: Arc<Pins>,
+    pins: Arc<LayerPinCounts>,
     /// Counter for unique names under `tmp`.
     next_temp_id: AtomicU64,
     /// Removed layers whose files still have to be deleted.
@@ -323,7 +323,7 @@ impl ImageStore {
     }
 
     /// The configuration document of the image with this id.
-    pub(crate) fn document(&self, id: &str) -> Result<ConfigDocument, ImageError> {
+    pub(crate) fn config_document(&self, id: &str) -> Result<ConfigDocument, ImageError> {
         let state = self.state();
         let document = state.images.get(id).cloned();
         document.ok_or_else(|| ImageError::NotFound(id.to_owned()))
@@ -424,11 +424,11 @@ impl ImageStore {
     }
 
     pub(crate) fn config_path(&self, id: &str) -> PathBuf {
-        self.root.join("configs").join(hex(id))
+        self.root.join("configs").join(digest_hex(id))
     }
 
     fn manifest_path(&self, digest: &str) -> PathBuf {
-        self.root.join("manifests").join(hex(digest))
+        self.root.join("manifests").join(digest_hex(digest))
     }
 
     /// Lists all images, in no particular order.
@@ -541,8 +541,8 @@ impl State {
             .map(|layer| layer.size)
             .sum();
         let (names, digests): (Vec<_>, Vec<_>) = self.names_of(id).partition(|name| name.tag().is_some());
-        let familiar = |names: Vec<&Reference>| names.into_iter().map(Reference::familiar).collect();
-        Ok(document.image(id, size, (familiar(names), familiar(digests))))
+        let familiar = |names: Vec<&Reference>| names.into_iter().map(Reference::familiar_string).collect();
+        Ok(document.to_image(id, size, (familiar(names), familiar(digests))))
     }
 
     fn parents(&self) -> BTreeMap<String, String> {

@@ -201,7 +201,7 @@ impl Unpacker {
                     Ok(())
                 }
                 Kind::Directory => {
-                    let meta = self.meta(entry).map_err(rejected)?;
+                    let meta = self.entry_metadata(entry).map_err(rejected)?;
                     self.directories.insert(self.prefix.clone(), meta);
                     Ok(())
                 }
@@ -237,7 +237,7 @@ impl Unpacker {
         content: &mut impl Read,
     ) -> Result<(), EntryError> {
         let parents = [self.prefix.as_slice(), parents].concat();
-        self.writer.enter(&parents)?;
+        self.writer.enter_directory(&parents)?;
         let is_layer = self.destination == UnpackTarget::Layer;
         if is_layer && name == WHITEOUT_OPAQUE {
             return self.writer.make_opaque();
@@ -252,15 +252,15 @@ impl Unpacker {
                 self.writer.create_directory(name)?;
                 let mut path = parents;
                 path.push(name.to_vec());
-                let meta = self.meta(entry)?;
+                let meta = self.entry_metadata(entry)?;
                 self.directories.insert(path, meta);
             }
             Kind::File => {
                 let content = (content, entry.sparse.as_ref());
-                self.writer.file(name, &self.meta(entry)?, content)?;
+                self.writer.write_file(name, &self.entry_metadata(entry)?, content)?;
                 self.size = self.size.saturating_add(entry.size);
             }
-            Kind::Symlink => self.writer.symlink(name, &entry.link, &self.meta(entry)?)?,
+            Kind::Symlink => self.writer.symlink(name, &entry.link, &self.entry_metadata(entry)?)?,
             Kind::HardLink => {
                 let target = self::path_components(&entry.link).map_err(EntryError::Rejected)?;
                 self.writer
@@ -268,14 +268,14 @@ impl Unpacker {
             }
             Kind::CharacterDevice | Kind::BlockDevice | Kind::Fifo => {
                 self.writer
-                    .create_special_file(name, entry.kind, entry.device, &self.meta(entry)?)?;
+                    .create_special_file(name, entry.kind, entry.device, &self.entry_metadata(entry)?)?;
             }
             Kind::Unknown => {}
         }
         Ok(())
     }
 
-    fn meta(&self, entry: &Entry) -> Result<EntryMetadata, &'static str> {
+    fn entry_metadata(&self, entry: &Entry) -> Result<EntryMetadata, &'static str> {
         match self.destination {
             UnpackTarget::Layer => Ok(EntryMetadata::from_entry(entry)),
             UnpackTarget::ExistingDir(options) => EntryMetadata::from_entry(entry)

@@ -52,7 +52,7 @@ const NAMES: [&str; 41] = [
 pub(crate) const DEFAULT: u64 = 0xa804_25fb;
 
 /// Returns a capability's bit. The name is case-insensitive and `CAP_` is optional.
-pub(crate) fn bit(name: &str) -> Option<u64> {
+pub(crate) fn capability_bit(name: &str) -> Option<u64> {
     let name = normalized_name(name);
     let number = NAMES.iter().position(|known| *known == name)?;
     Some(1 << number)
@@ -64,7 +64,7 @@ pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) 
     let (add_all, add) = parse_list("CapAdd", add)?;
     let (drop_all, drop) = parse_list("CapDrop", drop)?;
     let available = grantable(features);
-    if let Some(name) = name_of(add & !available) {
+    if let Some(name) = lowest_capability_name(add & !available) {
         return Err(PlanError::CapabilityNotHeld(name));
     }
     let requested = if add_all {
@@ -86,7 +86,7 @@ pub(crate) fn grantable(features: &HostFeatures) -> u64 {
 }
 
 /// The name of the lowest capability of a set.
-fn name_of(set: u64) -> Option<&'static str> {
+fn lowest_capability_name(set: u64) -> Option<&'static str> {
     if set == 0 {
         return None;
     }
@@ -109,7 +109,7 @@ fn parse_list(list: &'static str, names: &[String]) -> Result<(bool, u64), PlanE
             all = true;
             continue;
         }
-        set |= bit(name).ok_or_else(|| PlanError::UnknownCapability {
+        set |= capability_bit(name).ok_or_else(|| PlanError::UnknownCapability {
             list,
             name: normalized_name(name),
         })?;

@@ -64,19 +64,19 @@ impl<'a> Cgroup<'a> {
                 let devices = HostStep::DeviceRules {
                     path: self.directory("devices")?,
                     by: DeviceControl::V1Files,
-                    rules: devices::rules_of(self.spec, self.devices),
+                    rules: devices::container_device_rules(self.spec, self.devices),
                 };
-                let directories = hierarchies.iter().flat_map(|hierarchy| self.directories_v1(hierarchy));
+                let directories = hierarchies.iter().flat_map(|hierarchy| self.create_v1_steps(hierarchy));
                 (directories.collect::<Vec<_>>(), limits_v1(&self.spec.limits), devices)
             }
             CgroupLayout::V2 { mount, controllers } => {
                 let devices = HostStep::DeviceRules {
                     path: mount.join(&self.path),
                     by: DeviceControl::V2Program,
-                    rules: devices::rules_of(self.spec, self.devices),
+                    rules: devices::container_device_rules(self.spec, self.devices),
                 };
                 (
-                    self.directories_v2(mount, controllers),
+                    self.create_v2_steps(mount, controllers),
                     limits_v2(&self.spec.limits),
                     devices,
                 )
@@ -110,8 +110,8 @@ impl<'a> Cgroup<'a> {
     }
 
     /// Steps that join every hierarchy and then unshare the cgroup namespace.
-    pub(crate) fn join(&self) -> Vec<StageStep> {
-        let mut steps = self.join_running();
+    pub(crate) fn join_and_unshare_steps(&self) -> Vec<StageStep> {
+        let mut steps = self.join_hierarchy_steps();
         steps.extend(self.unshare());
         steps
     }
@@ -122,7 +122,7 @@ impl<'a> Cgroup<'a> {
     }
 
     /// Steps that join every v1 hierarchy without creating a cgroup namespace.
-    pub(crate) fn join_running(&self) -> Vec<StageStep> {
+    pub(crate) fn join_hierarchy_steps(&self) -> Vec<StageStep> {
         let mut steps = Vec::new();
         if let CgroupLayout::V1 { hierarchies } = self.layout {
             let join = |hierarchy: &Hierarchy| StageStep::JoinCgroup {
@@ -206,7 +206,7 @@ impl<'a> Cgroup<'a> {
         std::iter::once(mount).chain(aliases.map(link)).collect()
     }
 
-    fn directories_v1(&self, hierarchy: &Hierarchy) -> Vec<HostStep> {
+    fn create_v1_steps(&self, hierarchy: &Hierarchy) -> Vec<HostStep> {
         let cpuset = hierarchy.controllers.iter().any(|name| name == "cpuset");
         let shared = self.parents.iter().map(|path| (path, true));
         let mut steps = Vec::new();
@@ -224,7 +224,7 @@ impl<'a> Cgroup<'a> {
     }
 
     /// Creates the v2 cgroup, enabling the controllers in each ancestor's `cgroup.subtree_control`.
-    fn directories_v2(&self, mount: &Path, controllers: &[String]) -> Vec<HostStep> {
+    fn create_v2_steps(&self, mount: &Path, controllers: &[String]) -> Vec<HostStep> {
         let is_available = |name: &&&str| controllers.iter().any(|own| own == **name);
         let delegated: Vec<String> = DELEGATED_CONTROLLERS
             .iter()
@@ -282,7 +282,7 @@ fn parent_components<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item 
 /// When the kernel has no such controller.
 pub fn update(spec: &Spec, new: &Limits, features: &HostFeatures, parent: &str) -> Result<Vec<HostStep>, PlanError> {
     let group = Cgroup::new(spec, features, parent)?;
-    let steps = changes(&spec.limits, new, features.cgroup.is_v2()).into_iter();
+    let steps = changed_limit_writes(&spec.limits, new, features.cgroup.is_v2()).into_iter();
     let step = |(controller, file, value): CgroupWrite| {
         let path = group.directory(controller)?.join(file);
         Ok(HostStep::WriteCgroup { path, value })
@@ -291,7 +291,7 @@ pub fn update(spec: &Spec, new: &Limits, features: &HostFeatures, parent: &str) 
 }
 
 /// Returns writes for changed limits only. A removed limit is reset to unlimited.
-fn changes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
+fn changed_limit_writes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
     let all = if v2 { limits_v2 } else { limits_v1 };
     let (before, after) = (all(old), all(new));
     let value = |writes: &[CgroupWrite], name: &str| {
@@ -336,7 +336,7 @@ fn unlimited_value(file: &str) -> Option<&'static str> {
 }
 
 /// Checks that the controller for every limit is available.
-pub(crate) fn check(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanError> {
+pub(crate) fn check_controllers(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanError> {
     let writes = if layout.is_v2() {
         limits_v2(limits)
     } else {
@@ -380,7 +380,7 @@ fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
         ("blkio", io.0, io.1),
         ("pids", "pids.max", number(limits.pids)),
     ];
-    with_value(values)
+    drop_unset_writes(values)
 }
 
 /// The cgroup file and value for the block I/O weight. Docker uses the v1 scale of 10 to 1000.
@@ -416,10 +416,10 @@ fn limits_v2(limits: &Limits) -> Vec<CgroupWrite> {
         ("io", io.0, io.1),
         ("pids", "pids.max", number(limits.pids)),
     ];
-    with_value(values)
+    drop_unset_writes(values)
 }
 
-fn with_value<const N: usize>(values: [(&'static str, &'static str, Option<String>); N]) -> Vec<CgroupWrite> {
+fn drop_unset_writes<const N: usize>(values: [(&'static str, &'static str, Option<String>); N]) -> Vec<CgroupWrite> {
     let given = |(controller, file, value): (_, _, Option<String>)| Some((controller, file, value?));
     values.into_iter().filter_map(given).collect()
 }
@@ -450,7 +450,7 @@ fn shares_to_weight(shares: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{changes, shares_to_weight};
+    use super::{changed_limit_writes, shares_to_weight};
     use crate::spec::Limits;
 
     #[test]
@@ -462,7 +462,7 @@ mod tests {
             ..Limits::default()
         };
         let check = |old: &Limits, new: &Limits, v2: bool| {
-            let writes = changes(old, new, v2).into_iter();
+            let writes = changed_limit_writes(old, new, v2).into_iter();
             let writes: Vec<String> = writes.map(|(_, file, value)| format!("{file}={value}")).collect();
             writes.join(" ")
         };

@@ -30,7 +30,7 @@ const NODE_MODE: u32 = 0o666;
 
 /// Steps that create the default nodes and symlinks in `/dev`. `mknod` is not allowed in a user namespace, so
 /// the host's nodes are bind-mounted there.
-pub(crate) fn nodes(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
+pub(crate) fn default_node_steps(features: &HostFeatures, remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let node = |(name, major, minor): (&str, u32, u32)| {
         if remapped {
@@ -107,7 +107,7 @@ fn bind_device(source: &Path, target: &Path) -> StageStep {
 }
 
 /// A container's device cgroup rules: the defaults, its custom rules, and one per requested device.
-pub(crate) fn rules_of(spec: &Spec, devices: &[ResolvedDevice]) -> Vec<DeviceRule> {
+pub(crate) fn container_device_rules(spec: &Spec, devices: &[ResolvedDevice]) -> Vec<DeviceRule> {
     let mut all = default_rules();
     for rule in spec
         .device_rules

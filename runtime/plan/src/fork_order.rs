@@ -42,7 +42,8 @@ pub(crate) fn insert_fork_step(
     {
         let has_capability = |bit| spec.capabilities & bit != 0;
         // The capabilities of other processes in a shared PID namespace are unknown, so assume that they can trace.
-        if sharing::joins_pid_namespace(spec) || capabilities::bit("SYS_PTRACE").is_some_and(has_capability) {
+        if sharing::joins_pid_namespace(spec) || capabilities::capability_bit("SYS_PTRACE").is_some_and(has_capability)
+        {
             return Err(PlanError::SeccompBlocksFork {
                 id: spec.id.clone(),
                 call: call.to_owned(),

@@ -41,12 +41,12 @@ impl Pool {
         ip_range: Option<(Ipv4Addr, u8)>,
         excluded: impl IntoIterator<Item = Ipv4Addr>,
     ) -> Self {
-        let (first, last) = bounds(network, prefix_len);
+        let (first, last) = subnet_bounds(network, prefix_len);
         let (first, last) = (first.saturating_add(1), last.saturating_sub(1));
         let range = (first <= last).then_some((first, last));
         let dynamic_range = match ip_range {
             Some((ip_range, prefix_len)) => {
-                let (from, to) = bounds(ip_range, prefix_len);
+                let (from, to) = subnet_bounds(ip_range, prefix_len);
                 range
                     .map(|(first, last)| (first.max(from), last.min(to)))
                     .filter(|(first, last)| first <= last)
@@ -65,8 +65,8 @@ impl Pool {
     pub fn allocate(&mut self) -> Option<Ipv4Addr> {
         let (first, last) = self.dynamic_range?;
         let found = self
-            .free_in(self.next.max(first), last)
-            .or_else(|| self.free_in(first, last))?;
+            .lowest_free_address(self.next.max(first), last)
+            .or_else(|| self.lowest_free_address(first, last))?;
         self.take(found);
         Some(Ipv4Addr::from(found))
     }
@@ -103,7 +103,7 @@ impl Pool {
     }
 
     /// The lowest free address in `from..=to`.
-    fn free_in(&self, from: u32, to: u32) -> Option<u32> {
+    fn lowest_free_address(&self, from: u32, to: u32) -> Option<u32> {
         if from > to {
             return None;
         }
@@ -119,7 +119,7 @@ impl Pool {
 }
 
 /// The first and the last address of a subnet.
-fn bounds(network: Ipv4Addr, prefix_len: u8) -> (u32, u32) {
+fn subnet_bounds(network: Ipv4Addr, prefix_len: u8) -> (u32, u32) {
     let host_bits = u32::MAX.checked_shr(u32::from(prefix_len)).unwrap_or(0);
     let network = u32::from(network) & !host_bits;
     (network, network | host_bits)
@@ -128,7 +128,7 @@ fn bounds(network: Ipv4Addr, prefix_len: u8) -> (u32, u32) {
 /// Whether two subnets have an address in common.
 #[must_use]
 pub fn overlap(one: (Ipv4Addr, u8), other: (Ipv4Addr, u8)) -> bool {
-    let (one, other) = (bounds(one.0, one.1), bounds(other.0, other.1));
+    let (one, other) = (subnet_bounds(one.0, one.1), subnet_bounds(other.0, other.1));
     one.0 <= other.1 && other.0 <= one.1
 }
 

@@ -64,7 +64,7 @@ pub enum Relabel {
 const SHARED_LEVEL: &str = "s0";
 
 /// Number of MCS categories available for pairs. Policies have 1024; the last two are reserved to mean "no container".
-const CATEGORIES: u32 = 1022;
+const MCS_CATEGORY_COUNT: u32 = 1022;
 
 /// The MCS level of the files of a container with labeling disabled.
 const RESERVED_LEVEL: &str = "s0:c1022,c1023";
@@ -149,7 +149,7 @@ impl Display for SelinuxContext {
 ///
 /// # Errors
 /// If the requested profile is not loaded.
-pub(crate) fn profile<'a>(
+pub(crate) fn select_apparmor_profile<'a>(
     requested: Option<&'a str>,
     privileged: bool,
     features: &'a HostFeatures,
@@ -172,7 +172,7 @@ pub fn reported_profile<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a s
     match (&features.apparmor, &spec.apparmor) {
         (None, _) => "",
         (Some(_), Some(name)) => name,
-        (Some(_), None) => profile(None, spec.privileged, features)
+        (Some(_), None) => select_apparmor_profile(None, spec.privileged, features)
             .ok()
             .flatten()
             .unwrap_or(UNCONFINED),
@@ -191,11 +191,11 @@ pub fn mount_label<'a>(spec: &'a Spec, features: &HostFeatures) -> Option<&'a st
 ///
 /// # Errors
 /// When the profile is not loaded.
-pub(crate) fn steps(spec: &Spec, features: &HostFeatures) -> Result<Vec<StageStep>, PlanError> {
+pub(crate) fn confinement_steps(spec: &Spec, features: &HostFeatures) -> Result<Vec<StageStep>, PlanError> {
     let label = spec.labels.as_ref().filter(|_| features.selinux.is_some());
     let label = label.map(|labels| labels.process.clone());
     let label = label.filter(|label| !label.is_empty());
-    let profile = profile(spec.apparmor.as_deref(), spec.privileged, features)?;
+    let profile = select_apparmor_profile(spec.apparmor.as_deref(), spec.privileged, features)?;
     let profile = profile.map(|profile| StageStep::AppArmorProfile {
         profile: profile.to_owned(),
     });
@@ -224,21 +224,21 @@ pub fn may_be_relabelled(path: &Path) -> bool {
 
 /// Finds an unused MCS category pair, starting from an index derived from the container ID. Returns `None` if
 /// all are in use.
-pub(crate) fn free_level(id: &str, taken: &BTreeSet<String>) -> Option<String> {
-    let count = CATEGORIES * (CATEGORIES - 1) / 2;
+pub(crate) fn find_unused_mcs_level(id: &str, taken: &BTreeSet<String>) -> Option<String> {
+    let count = MCS_CATEGORY_COUNT * (MCS_CATEGORY_COUNT - 1) / 2;
     let digits = id.get(..8).unwrap_or_default();
     let first = u32::from_str_radix(digits, 16).unwrap_or_default() % count;
     // Trying `taken.len() + 1` levels is enough to find a free one.
     let tries = u32::try_from(taken.len()).unwrap_or(u32::MAX).min(count - 1);
-    let mut levels = (0..=tries).map(|step| level((first + step) % count));
+    let mut levels = (0..=tries).map(|step| nth_mcs_level((first + step) % count));
     levels.find(|level| !taken.contains(level))
 }
 
 /// Returns the nth MCS category pair in the order c0,c1, c0,c2 … c1,c2 …
-fn level(mut number: u32) -> String {
+fn nth_mcs_level(mut number: u32) -> String {
     let mut low = 0;
-    while number >= CATEGORIES - 1 - low {
-        number -= CATEGORIES - 1 - low;
+    while number >= MCS_CATEGORY_COUNT - 1 - low {
+        number -= MCS_CATEGORY_COUNT - 1 - low;
         low += 1;
     }
     format!("s0:c{low},c{}", low + 1 + number)

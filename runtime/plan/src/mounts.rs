@@ -68,7 +68,7 @@ pub(crate) fn stage_steps(
         }
         let is_sys = mount.target == Path::new("/sys");
         if mount.target == Path::new(SHM) {
-            steps.extend(shared_memory(spec, mount));
+            steps.extend(shm_mount_step(spec, mount));
             continue;
         }
         // The mqueue filesystem already exists unlabeled and rejects `context=`, so label it after mounting.
@@ -85,7 +85,7 @@ pub(crate) fn stage_steps(
     }
     let remapped = sharing::id_map(spec, features).is_some();
     if host_devices.is_none() {
-        steps.extend(devices::nodes(features, remapped));
+        steps.extend(devices::default_node_steps(features, remapped));
         steps.extend(devices::host_device_steps(&placement.devices, remapped));
     }
     let user_steps = sorted_user_mounts(spec, placement).into_iter();
@@ -180,7 +180,7 @@ const DEV: &str = "/dev";
 const SHM: &str = "/dev/shm";
 
 /// The `/dev/shm` mount for the IPC mode: private, the host's, or another container's.
-fn shared_memory(spec: &Spec, private: NewMount) -> Option<StageStep> {
+fn shm_mount_step(spec: &Spec, private: NewMount) -> Option<StageStep> {
     match &spec.ipc {
         Ipc::Private | Ipc::Shareable => Some(StageStep::Mount(private)),
         Ipc::WithoutMemory => None,

@@ -32,7 +32,7 @@ const RESOLVER: &str = "127.0.0.11";
 const RESOLVER_OPTION: &str = "ndots:0";
 
 /// Checks that the assigned addresses and ports match the container's network mode.
-pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
+pub(crate) fn check_network_assignment(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
     let on_bridge = spec.network == Network::Bridge;
     let mismatch = |reason| {
         Err(PlanError::Placement {
@@ -59,7 +59,7 @@ pub(crate) fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError>
 
 /// Host steps that reserve ports, create the network namespace and then forward the ports into it.
 pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
-    let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve).collect();
+    let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve_port_step).collect();
     // The user namespace must be created first, so that it owns the network namespace.
     let has_private_network = matches!(spec.network, Network::Bridge | Network::None);
     let users = sharing::id_map(spec, features).filter(|_| has_private_network);
@@ -76,7 +76,7 @@ pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Place
             let ports = &placement.services;
             steps.extend((!ports.is_empty()).then(|| HostStep::Services { ports: ports.clone() }));
             let published = placement.ports.iter();
-            steps.extend(published.filter_map(|port| publish(port, endpoint)));
+            steps.extend(published.filter_map(|port| publish_port_step(port, endpoint)));
         }
         (None, Network::Bridge | Network::None) => steps.push(HostStep::LonelyNetwork),
         (None, Network::Host | Network::Joined) => {}
@@ -87,13 +87,13 @@ pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Place
 /// Steps that publish ports to an endpoint of a running container.
 #[must_use]
 pub fn port_steps(ports: &[PublishedPort], endpoint: &Endpoint) -> Vec<HostStep> {
-    let publish = ports.iter().filter_map(|port| publish(port, endpoint));
-    ports.iter().filter_map(reserve).chain(publish).collect()
+    let publish = ports.iter().filter_map(|port| publish_port_step(port, endpoint));
+    ports.iter().filter_map(reserve_port_step).chain(publish).collect()
 }
 
 /// Reserves a single host port by binding a socket. A large range would need too many sockets, so it only
 /// gets forwarding rules.
-fn reserve(port: &PublishedPort) -> Option<HostStep> {
+fn reserve_port_step(port: &PublishedPort) -> Option<HostStep> {
     (port.more == 0).then_some(HostStep::ReservePort {
         protocol: port.protocol,
         address: port.host_ip,
@@ -102,7 +102,7 @@ fn reserve(port: &PublishedPort) -> Option<HostStep> {
 }
 
 /// Forwards a host port to the container, if it has an address of the same IP family.
-fn publish(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
+fn publish_port_step(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostStep> {
     let address = match port.host_ip {
         IpAddr::V4(_) => IpAddr::V4(endpoint.address),
         IpAddr::V6(_) => IpAddr::V6(endpoint.ipv6.as_ref()?.address),
@@ -147,7 +147,7 @@ pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &P
 }
 
 /// The step that enters the container's new network namespace, if it has one.
-pub(crate) fn enter(spec: &Spec) -> Option<StageStep> {
+pub(crate) fn enter_network_step(spec: &Spec) -> Option<StageStep> {
     match spec.network {
         Network::Bridge | Network::None => Some(StageStep::EnterNetwork),
         Network::Host | Network::Joined => None,

@@ -73,13 +73,13 @@ pub fn plan_exec(
     };
     let account = accounts.find(exec.user.as_ref().unwrap_or(&spec.user), &spec.groups)?;
     let group = Cgroup::new(spec, features, &placement.cgroup_parent)?;
-    let mut stage = group.join_running();
-    stage.extend(oom_score(spec));
+    let mut stage = group.join_hierarchy_steps();
+    stage.extend(oom_score_step(spec));
     let users = sharing::id_map(spec, features);
     if users.is_some() {
-        stage.extend(limits(spec));
+        stage.extend(rlimit_steps(spec));
     }
-    stage.extend(lsm::steps(spec, features)?);
+    stage.extend(lsm::confinement_steps(spec, features)?);
     stage.push(StageStep::EnterContainer {
         id: spec.id.clone(),
         root: users.map(IdMap::root),
@@ -89,9 +89,9 @@ pub fn plan_exec(
         None if exec.stdin == Stdin::Null => stage.push(StageStep::NullInput),
         None => {}
     }
-    stage.push(keyring(spec));
+    stage.push(session_keyring_step(spec));
     if users.is_none() {
-        stage.extend(limits(spec));
+        stage.extend(rlimit_steps(spec));
     }
     let directory = exec.working_dir.as_ref().unwrap_or(&spec.working_dir);
     stage.extend(workdir_and_stdio_steps(&account, directory.clone(), true));
@@ -102,7 +102,7 @@ pub fn plan_exec(
     };
     let terminal = exec.terminal.is_some();
     stage.extend(fork_order::insert_fork_step(privileges, spec, features, terminal)?);
-    stage.push(StageStep::Exec(command(
+    stage.push(StageStep::Exec(build_command(
         &exec.command,
         exec.env.clone(),
         &account,
@@ -144,7 +144,7 @@ fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
     if !placement.container_dir.is_absolute() {
         return mismatch("the container's directory is not absolute");
     }
-    network::check(spec, placement)
+    network::check_network_assignment(spec, placement)
 }
 
 fn host_steps(
@@ -172,20 +172,20 @@ fn stage_steps(
     let mut steps = Vec::new();
     if let Some(users) = &users {
         // These steps need host privileges, so they run before entering the user namespace.
-        steps.extend(group.join_running());
-        steps.extend(oom_score(spec));
-        steps.extend(limits(spec));
+        steps.extend(group.join_hierarchy_steps());
+        steps.extend(oom_score_step(spec));
+        steps.extend(rlimit_steps(spec));
         steps.push(users.clone());
     }
     steps.extend(sharing::steps(spec));
     if shared {
         // Do these now: the process has no entry yet in the other container's `/proc`.
-        steps.extend(oom_score(spec).filter(|_| users.is_none()));
-        steps.extend(lsm::steps(spec, features)?);
+        steps.extend(oom_score_step(spec).filter(|_| users.is_none()));
+        steps.extend(lsm::confinement_steps(spec, features)?);
     }
-    steps.extend(network::enter(spec));
+    steps.extend(network::enter_network_step(spec));
     match &users {
-        None => steps.extend(group.join()),
+        None => steps.extend(group.join_and_unshare_steps()),
         Some(_) => steps.extend(group.unshare()),
     }
     steps.extend([StageStep::PrivateMounts, StageStep::AttachRoot]);
@@ -200,7 +200,7 @@ fn stage_steps(
     } else {
         privileges
     });
-    let command = command(&spec.command, environment(spec, placement), account, terminal);
+    let command = build_command(&spec.command, environment(spec, placement), account, terminal);
     steps.push(StageStep::Exec(if spec.init {
         mounts::wrap_with_init(command)
     } else {
@@ -262,26 +262,26 @@ fn process_setup_steps(
     let mut steps = Vec::new();
     let shared = sharing::joins_pid_namespace(spec);
     if !shared {
-        steps.extend(lsm::steps(spec, features)?);
+        steps.extend(lsm::confinement_steps(spec, features)?);
     }
-    steps.push(keyring(spec));
+    steps.push(session_keyring_step(spec));
     if !remapped {
-        steps.extend(limits(spec));
-        steps.extend(oom_score(spec).filter(|_| !shared));
+        steps.extend(rlimit_steps(spec));
+        steps.extend(oom_score_step(spec).filter(|_| !shared));
     }
     steps.extend(workdir_and_stdio_steps(account, spec.working_dir.clone(), false));
     Ok(steps)
 }
 
-fn keyring(spec: &Spec) -> StageStep {
+fn session_keyring_step(spec: &Spec) -> StageStep {
     StageStep::SessionKeyring { name: spec.id.clone() }
 }
 
-fn limits(spec: &Spec) -> impl Iterator<Item = StageStep> {
+fn rlimit_steps(spec: &Spec) -> impl Iterator<Item = StageStep> {
     spec.rlimits.iter().cloned().map(StageStep::Rlimit)
 }
 
-fn oom_score(spec: &Spec) -> Option<StageStep> {
+fn oom_score_step(spec: &Spec) -> Option<StageStep> {
     (spec.oom_score_adj != 0).then_some(StageStep::OomScoreAdj {
         value: spec.oom_score_adj,
     })
@@ -343,7 +343,7 @@ fn environment(spec: &Spec, placement: &Placement) -> Vec<String> {
     spec.env.iter().chain(from_links).cloned().collect()
 }
 
-fn command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: bool) -> Command {
+fn build_command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: bool) -> Command {
     if terminal && !env.iter().any(|variable| variable.starts_with("TERM=")) {
         env.push(DEFAULT_TERM.to_owned());
     }
@@ -352,7 +352,7 @@ fn command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: b
     }
     let name = argv.first().map_or("", |name| name.as_str());
     Command {
-        candidates: candidates(name, &env),
+        candidates: executable_candidates(name, &env),
         argv: argv.to_vec(),
         env,
     }
@@ -360,7 +360,7 @@ fn command(argv: &[String], mut env: Vec<String>, account: &Account, terminal: b
 
 /// Candidate paths for the executable. Relative `PATH` entries are skipped, so that a file in the working
 /// directory cannot be run by accident.
-fn candidates(name: &str, env: &[String]) -> Vec<String> {
+fn executable_candidates(name: &str, env: &[String]) -> Vec<String> {
     if name.contains('/') {
         return vec![name.to_owned()];
     }

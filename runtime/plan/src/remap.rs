@@ -121,10 +121,10 @@ pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Resu
 
 fn parse_range(text: &str) -> Result<IdRange, &'static str> {
     let (first, count) = text.split_once(':').ok_or("it is not OWNER:FIRST:COUNT")?;
-    IdRange::new(number(first)?, number(count)?)
+    IdRange::new(parse_decimal(first)?, parse_decimal(count)?)
 }
 
-fn number(text: &str) -> Result<u32, &'static str> {
+fn parse_decimal(text: &str) -> Result<u32, &'static str> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let number = digits.then(|| text.parse().ok()).flatten();
     number.ok_or("a number is invalid or too large")

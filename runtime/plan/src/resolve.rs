@@ -76,7 +76,7 @@ pub fn resolve_with(
     sharing::check_userns_conflicts(host, features, network, &shared, context)?;
     let security = security::resolve(host, features)?;
     let limits = limits::resolve(host, features)?;
-    cgroup::check(&limits, &features.cgroup)?;
+    cgroup::check_controllers(&limits, &features.cgroup)?;
     let labels = labels::resolve(host, &shared, features, id, context)?;
     let hostname = match &context.hostname {
         Some(hostname) if network == Network::Joined => hostname.clone(),
@@ -117,7 +117,7 @@ pub fn resolve_with(
         labels,
         privileged: host.privileged,
         devices: devices::device_requests(host)?,
-        device_rules: devices::rules(host)?,
+        device_rules: devices::resolve_device_rules(host)?,
         init: host.init == Some(true),
         no_new_privileges: security.no_new_privileges,
         readonly_rootfs: host.readonly_rootfs,

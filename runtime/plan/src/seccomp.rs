@@ -133,7 +133,7 @@ pub(crate) fn compile_custom(
     let default = profile.default_return_value()?;
     let mut parts = Vec::new();
     for table in tables::for_architecture(architecture) {
-        if profile.covers(table) {
+        if profile.covers_abi(table) {
             parts.push((table.audit, profile.actions(table, capabilities, features)?));
         }
     }
@@ -162,7 +162,7 @@ pub fn unknown_syscalls(spec: &Spec, features: &HostFeatures) -> Vec<String> {
         let mut tables = architectures.into_iter().flat_map(tables::for_architecture);
         tables.any(|table| table.numbers.contains_key(name))
     };
-    let mut names = profile.forbidden(native, spec.capabilities, features);
+    let mut names = profile.denied_syscalls(native, spec.capabilities, features);
     names.retain(|name| !is_known(name));
     names.into_iter().map(str::to_owned).collect()
 }
@@ -193,7 +193,7 @@ pub(crate) fn first_blocked<'a>(
 
 /// The action for each syscall of one ABI. Syscalls not in the map are denied.
 fn actions(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeMap<u32, Action> {
-    let held = |name: &str| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
+    let held = |name: &str| capabilities::capability_bit(name).is_some_and(|bit| capabilities & bit != 0);
     let is_exempt = |capability: &Option<String>| capability.as_deref().is_some_and(held);
     let mut actions = BTreeMap::new();
     let mut set = |name: &str, action: Action| {

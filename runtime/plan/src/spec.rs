@@ -282,7 +282,7 @@ pub enum MountSource {
         #[serde(default)]
         make: bool,
         /// Applies the read-only flag to submounts too.
-        #[serde(default = "yes")]
+        #[serde(default = "default_true")]
         read_only_below: bool,
     },
     /// An engine-managed volume.
@@ -294,7 +294,7 @@ pub enum MountSource {
     },
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 

@@ -37,7 +37,7 @@ pub struct Plan {
     /// `None`, OOM kills are not reported.
     pub oom_counter: Option<PathBuf>,
     /// Steps that the daemon runs in order before the container starts. They are undone in reverse.
-    #[serde(serialize_with = "plan::undoable")]
+    #[serde(serialize_with = "plan::serialize_undoable_steps")]
     pub host: Vec<HostStep>,
     /// Steps that the child process runs in order before exec. It already has new PID, mount, UTS and IPC
     /// namespaces, unless it enters a running container ([`StageStep::EnterContainer`]).

@@ -119,10 +119,10 @@ impl<'a> Accounts<'a> {
     }
 
     fn users(self) -> impl Iterator<Item = User<'a>> {
-        lines(self.passwd).filter_map(|line| {
+        entry_lines(self.passwd).filter_map(|line| {
             let mut fields = line.split(':');
             Some(User {
-                name: name(fields.next()?)?,
+                name: non_empty_name(fields.next()?)?,
                 uid: fields.nth(1)?,
                 gid: fields.next()?,
                 home: fields.nth(1).unwrap_or_default(),
@@ -131,10 +131,10 @@ impl<'a> Accounts<'a> {
     }
 
     fn groups(self) -> impl Iterator<Item = Group<'a>> {
-        lines(self.group).filter_map(|line| {
+        entry_lines(self.group).filter_map(|line| {
             let mut fields = line.split(':');
             Some(Group {
-                name: name(fields.next()?)?,
+                name: non_empty_name(fields.next()?)?,
                 gid: fields.nth(1)?,
                 members: fields.next().unwrap_or_default(),
             })
@@ -142,7 +142,7 @@ impl<'a> Accounts<'a> {
     }
 }
 
-fn lines(text: &str) -> impl Iterator<Item = &str> {
+fn entry_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines()
         .take(MAX_LINES)
         .filter(|line| line.len() <= MAX_LINE)
@@ -150,7 +150,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
         .filter(|line| !line.starts_with('#') && !line.contains('\0'))
 }
 
-fn name(text: &str) -> Option<&str> {
+fn non_empty_name(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 

@@ -186,7 +186,7 @@ impl Case {
             volumes_dir: PathBuf::from("/data/volumes"),
             init_dir: PathBuf::from("/data/init"),
         };
-        plan(&spec, &features, &placement).map(|plan| lines(&plan))
+        plan(&spec, &features, &placement).map(|plan| render_plan_lines(&plan))
     }
 }
 
@@ -228,7 +228,7 @@ fn exec_plan(exec: &ExecConfig, spec: &Spec, features: &HostFeatures) -> Result<
         group: GROUP.to_owned(),
         cgroup_parent: "berth".to_owned(),
     };
-    plan_exec(spec, features, &exec, &placement).map(|plan| lines(&plan))
+    plan_exec(spec, features, &exec, &placement).map(|plan| render_plan_lines(&plan))
 }
 
 fn endpoint() -> Endpoint {
@@ -248,7 +248,7 @@ fn endpoint() -> Endpoint {
 }
 
 /// Renders a plan as text, with the container ID shortened.
-fn lines(plan: &berth_plan::Plan) -> Vec<String> {
+fn render_plan_lines(plan: &berth_plan::Plan) -> Vec<String> {
     let value = serde_json::to_value(plan).expect("a value");
     let mut lines = Vec::new();
     for key in ["version", "id", "log_path", "stdin", "born_in", "oom_counter"] {
@@ -303,7 +303,7 @@ fn render_fields(fields: &Value) -> String {
 fn render_value(value: &Value) -> String {
     match value {
         Value::String(text) if !text.is_empty() && !text.contains([' ', '\n', '\t', '"']) => text.clone(),
-        Value::Object(object) if object.contains_key("kind") => rule(value),
+        Value::Object(object) if object.contains_key("kind") => render_device_rule(value),
         Value::Object(object) if object.contains_key("first") => {
             format!("{}+{}", object["first"], object["count"])
         }
@@ -327,7 +327,7 @@ fn render_value(value: &Value) -> String {
     }
 }
 
-fn rule(rule: &Value) -> String {
+fn render_device_rule(rule: &Value) -> String {
     let number = |key: &str| rule[key].as_u64().map_or("*".to_owned(), |number| number.to_string());
     let kind = rule["kind"].as_str().expect("a kind").to_ascii_lowercase();
     let chars = [("read", 'r'), ("write", 'w'), ("mknod", 'm')];
@@ -450,7 +450,7 @@ fn invalid_requests_match_golden_errors() {
 }
 
 /// Files in `plans/` with full requests recorded from real clients. They list every option, mostly with default values.
-const RECORDED: [&str; 4] = ["cli-20.10.txt", "cli-28.txt", "docker-py.txt", "from-inspect.txt"];
+const RECORDED_REQUEST_FILES: [&str; 4] = ["cli-20.10.txt", "cli-28.txt", "docker-py.txt", "from-inspect.txt"];
 
 /// `HostConfig` options that are omitted when unset, and so are missing from the serialized default.
 const OMITTED_BY_DEFAULT: [&str; 7] = [
@@ -472,7 +472,7 @@ fn every_option_has_a_case() {
     for entry in fs::read_dir(tests.join("plans")).expect("the cases") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
-        if !RECORDED.contains(&name.as_str()) {
+        if !RECORDED_REQUEST_FILES.contains(&name.as_str()) {
             cases.push_str(&read(path));
         }
     }

@@ -55,7 +55,7 @@ impl Registries {
         }
         let name = file_name_from_path(parsed.path());
         let repository = self.repository(host, "", None);
-        let request = repository.exchange(
+        let request = repository.send_with_redirects(
             repository.upstream(),
             &Method::GET,
             parsed,

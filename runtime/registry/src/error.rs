@@ -6,7 +6,7 @@ use std::error::Error;
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The connection failed or timed out, or the server certificate is not trusted.
-    #[error("{host}: {}", chain(.source.as_ref()))]
+    #[error("{host}: {}", format_error_chain(.source.as_ref()))]
     Unreachable {
         /// The registry host.
         host: String,
@@ -32,7 +32,7 @@ pub enum RegistryError {
         reason: String,
     },
     /// A search failed; most registries do not support search. The message follows Docker's.
-    #[error("Unexpected status code {status}{}", no_search(*.status, .host))]
+    #[error("Unexpected status code {status}{}", search_error_suffix(*.status, .host))]
     Search {
         /// The registry host.
         host: String,
@@ -100,7 +100,7 @@ impl RegistryError {
 }
 
 /// A suffix for Docker's search error that names the host and explains a 404.
-fn no_search(status: u16, host: &str) -> String {
+fn search_error_suffix(status: u16, host: &str) -> String {
     match status {
         404 => format!(": {host} has no search"),
         _ => format!(" from {host}"),
@@ -108,7 +108,7 @@ fn no_search(status: u16, host: &str) -> String {
 }
 
 /// Joins an error and its sources, omitting duplicates and the generic "client error" wrapper.
-fn chain(error: &(dyn Error + 'static)) -> String {
+fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut messages = vec![error.to_string()];
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -130,7 +130,8 @@ impl RegistryOptions {
         self.insecure.iter().any(|entry| {
             entry == authority
                 || entry == host
-                || address.is_some_and(|address| parse_cidr(entry).is_some_and(|network| contains(network, address)))
+                || address
+                    .is_some_and(|address| parse_cidr(entry).is_some_and(|network| cidr_contains(network, address)))
         })
     }
 }
@@ -169,7 +170,7 @@ fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     (length <= max_length).then_some((address, length))
 }
 
-fn contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
+fn cidr_contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
     let bits = |address: IpAddr| match address {
         IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, true),
         IpAddr::V6(address) => (address.to_bits(), false),

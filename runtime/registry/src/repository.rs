@@ -142,7 +142,7 @@ impl Repository {
         let endpoint = self.upstream();
         let root = self.url(endpoint, "/v2/").await?;
         let response = self
-            .exchange(endpoint, &Method::GET, root.clone(), HeaderMap::new(), empty_body())
+            .send_with_redirects(endpoint, &Method::GET, root.clone(), HeaderMap::new(), empty_body())
             .await?;
         let auth_challenge = match (response.status(), challenge(response.headers())) {
             (StatusCode::UNAUTHORIZED, Some(auth_challenge)) => auth_challenge,
@@ -153,7 +153,7 @@ impl Repository {
         let mut headers = HeaderMap::new();
         headers.insert(AUTHORIZATION, auth.header);
         let response = self
-            .exchange(endpoint, &Method::GET, root, headers, empty_body())
+            .send_with_redirects(endpoint, &Method::GET, root, headers, empty_body())
             .await?;
         if response.status().is_success() {
             return Ok(auth.refresh_token);
@@ -166,7 +166,7 @@ impl Repository {
     ///
     /// # Errors
     /// If the manifest does not exist or the registry is unreachable.
-    pub async fn describe(&self, version: &str) -> Result<Option<Descriptor>, RegistryError> {
+    pub async fn head_manifest(&self, version: &str) -> Result<Option<Descriptor>, RegistryError> {
         let request = manifest_request(Method::HEAD, version);
         let response = self.request_with_mirrors(&request).await?;
         let text = |name: &str| {

@@ -128,7 +128,7 @@ impl Repository {
         check_no_tls_downgrade(endpoint, &root, &url)?;
         if !may_forward_credentials(&root, &url) {
             let response = self
-                .exchange(endpoint, &request.method, url, request.headers.clone(), body)
+                .send_with_redirects(endpoint, &request.method, url, request.headers.clone(), body)
                 .await?;
             return if response.status().is_success() {
                 Ok(response)
@@ -214,14 +214,14 @@ impl Repository {
         let scheme = endpoint.scheme.get_or_try_init(async || {
             let root = parse(format!("https://{host}/v2/"))?;
             match self
-                .exchange(endpoint, &Method::GET, root, HeaderMap::new(), empty_body())
+                .send_with_redirects(endpoint, &Method::GET, root, HeaderMap::new(), empty_body())
                 .await
             {
                 Ok(_) => Ok("https"),
                 Err(error) => {
                     tracing::debug!(host, %error, "HTTPS probe of the registry failed, trying HTTP");
                     let root = parse(format!("http://{host}/v2/"))?;
-                    let plain = self.exchange(endpoint, &Method::GET, root, HeaderMap::new(), empty_body());
+                    let plain = self.send_with_redirects(endpoint, &Method::GET, root, HeaderMap::new(), empty_body());
                     plain.await.map(|_| "http")
                 }
             }
@@ -230,7 +230,7 @@ impl Repository {
     }
 
     /// Sends a request and follows redirects. The `Authorization` header is not forwarded to other hosts.
-    pub(crate) async fn exchange(
+    pub(crate) async fn send_with_redirects(
         &self,
         endpoint: &RegistryEndpoint,
         method: &Method,

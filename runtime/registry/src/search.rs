@@ -64,7 +64,7 @@ impl Repository {
         let endpoint = self.upstream();
         let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
         let url = self.url(endpoint, &format!("/v1/search?q={query}&n={limit}")).await?;
-        let request = self.exchange(endpoint, &Method::GET, url.clone(), HeaderMap::new(), empty_body());
+        let request = self.send_with_redirects(endpoint, &Method::GET, url.clone(), HeaderMap::new(), empty_body());
         let mut response = request.await?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(challenge) = challenge(response.headers())
@@ -72,7 +72,7 @@ impl Repository {
             let auth = self.authorize(endpoint, &challenge, Some("")).await?;
             let headers = HeaderMap::from_iter([(AUTHORIZATION, auth.header)]);
             response = self
-                .exchange(endpoint, &Method::GET, url, headers, empty_body())
+                .send_with_redirects(endpoint, &Method::GET, url, headers, empty_body())
                 .await?;
         }
         let host = &endpoint.host.authority;

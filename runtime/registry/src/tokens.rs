@@ -118,7 +118,7 @@ impl Repository {
             .map_err(|never| match never {})
             .boxed_unsync();
         let response = self
-            .exchange(endpoint, &request.method, url, request.headers, body)
+            .send_with_redirects(endpoint, &request.method, url, request.headers, body)
             .await?;
         if !response.status().is_success() {
             return Err(response_error(host, response).await);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::PlacementRow;
 
-use crate::group::{Group, groups};
+use crate::group::{Group, colocation_groups};
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::ResourceLedger;
 use crate::networks;
@@ -14,8 +14,8 @@ use crate::state::{Container, ContainerState, State};
 #[must_use]
 pub fn explain(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
-    let ledger = ResourceLedger::of(state);
-    for group in groups(state.containers.iter()) {
+    let ledger = ResourceLedger::from_state(state);
+    for group in colocation_groups(state.containers.iter()) {
         let description = describe_failover(&ledger, &group);
         fail_over.extend(group.members.iter().map(|member| (member.id, description.clone())));
     }
@@ -32,7 +32,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
             fail_over: fail_over.remove(id.as_str()).unwrap_or_default(),
             waits: state
                 .wait_reason(container)
-                .or_else(|| progress(state, container))
+                .or_else(|| describe_move_progress(state, container))
                 .unwrap_or_default(),
             stays: if is_plan_current(state, container) {
                 plan.stays
@@ -75,13 +75,13 @@ fn is_arriving(state: &State, container: &Container) -> bool {
 }
 
 /// Describes why a moved container is not serving requests yet.
-fn progress(state: &State, container: &Container) -> Option<String> {
+fn describe_move_progress(state: &State, container: &Container) -> Option<String> {
     let host = state.host_name(container.host()?);
     if container.is_settled() && is_arriving(state, container) {
         return Some(format!("is starting on {host}"));
     }
     let is_in_group = container.plan.as_ref().is_some_and(|plan| plan.handover.len() > 1);
-    if is_in_group && container.is_handing_over() && container.is_old_stopped() {
+    if is_in_group && container.is_handing_over() && container.is_old_instance_stopped() {
         return Some(format!("waits until its group has started on {host}"));
     }
     container
@@ -104,7 +104,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     demand.filters = vec![
         HostCheck::NoneOf(String::new(), vec![group.current_host()]),
         HostCheck::can_fetch(state, group, 0),
-        HostCheck::has_no_stray(state, group),
+        HostCheck::has_no_id_conflict(state, group),
     ];
     let Some(first) = failover_host(ledger, group, &demand) else {
         return "it moves when another host fits; none does now".to_owned();
@@ -123,7 +123,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     let mut images = group.members.iter().map(|member| &member.request.image.id);
     match (
         images.all(|image| state.has_image(host, image)),
-        networks::with_fixed_address(group),
+        networks::network_with_static_address(group),
     ) {
         (true, None) => format!("it moves; {name} keeps its image ready"),
         (true, Some(network)) => format!(
@@ -136,7 +136,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
 /// The host that a group would fail over to. The standby may have run out of capacity since it was chosen.
 fn failover_host<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, demand: &PlacementQuery<'a>) -> Option<&'a str> {
     let plan = group.first().container.plan.as_ref();
-    let standby = plan.and_then(|plan| ledger.account(&plan.standby));
+    let standby = plan.and_then(|plan| ledger.host_usage(&plan.standby));
     let standby = standby.filter(|account| demand.fits(ledger, account));
     standby
         .map(|account| account.host.id.as_str())

@@ -17,7 +17,7 @@ pub(crate) struct GroupMember<'a> {
 }
 
 impl<'a> GroupMember<'a> {
-    pub(crate) fn of(id: &'a str, container: &'a Container) -> Option<Self> {
+    pub(crate) fn from_container(id: &'a str, container: &'a Container) -> Option<Self> {
         Some(Self {
             id,
             container,
@@ -102,7 +102,7 @@ impl<'a> Group<'a> {
     pub(crate) fn awaits_restore_confirmation(&self, state: &State) -> bool {
         self.members
             .iter()
-            .any(|member| state.awaited_host(member.container).is_some())
+            .any(|member| state.unconfirmed_lost_host(member.container).is_some())
     }
 
     pub(crate) fn fails_over(&self) -> bool {
@@ -130,9 +130,9 @@ impl<'a> Group<'a> {
 }
 
 /// Partitions containers into groups, oldest first.
-pub(crate) fn groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
+pub(crate) fn colocation_groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
     let mut members: Vec<GroupMember<'a>> = containers
-        .filter_map(|(id, container)| GroupMember::of(id, container))
+        .filter_map(|(id, container)| GroupMember::from_container(id, container))
         .collect();
     members.sort_by_cached_key(|member| member.request.index);
     let referenced = members.iter().flat_map(|member| &member.observed.requirements.ties);
@@ -175,7 +175,9 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
         .containers
         .iter()
         .filter(|(_, container)| container.host() == Some(host));
-    let pinned = groups(on_host).into_iter().filter(|group| group.pin_reason().is_some());
+    let pinned = colocation_groups(on_host)
+        .into_iter()
+        .filter(|group| group.pin_reason().is_some());
     pinned.flat_map(|group| group.members).map(|member| member.id).collect()
 }
 
@@ -187,7 +189,10 @@ pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
         .iter()
         .filter(|(_, container)| container.host() == Some(host));
     let mut dependencies = BTreeSet::new();
-    for group in groups(on_host).iter().filter(|group| group.members.len() > 1) {
+    for group in colocation_groups(on_host)
+        .iter()
+        .filter(|group| group.members.len() > 1)
+    {
         let started = group.started_by_fail_over();
         let others = group.members.iter().filter(|member| !member.fails_over());
         dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));

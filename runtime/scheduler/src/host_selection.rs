@@ -116,12 +116,12 @@ impl<'a> PlacementQuery<'a> {
 
     /// Whether a host meets all hard conditions.
     pub(crate) fn fits(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
-        self.conditions()
+        self.hard_filters()
             .iter()
             .all(|check| self.is_satisfied(check, ledger, account))
     }
 
-    fn conditions(&self) -> Vec<HostCheck<'a>> {
+    fn hard_filters(&self) -> Vec<HostCheck<'a>> {
         let mut checks = self.filters.clone();
         checks.extend(self.rules(false));
         checks.extend([HostCheck::Ready, HostCheck::Active, HostCheck::SupportedVersion]);
@@ -220,7 +220,7 @@ impl<'a> PlacementQuery<'a> {
                 .and_then(|request| request.create["Labels"][rule.key()].as_str());
             container_references(match_by_name, id, item.name(), label)
         });
-        let local = ledger.state.listed_on(&account.host.id);
+        let local = ledger.state.containers_listed_on(&account.host.id);
         let local = local
             .filter(|item| !ledger.state.containers.contains_key(&item.id))
             .flat_map(|item| {
@@ -253,7 +253,7 @@ impl<'a> PlacementQuery<'a> {
     pub(crate) fn choose(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
         let mut candidates: Vec<&HostUsage<'a>> = ledger.accounts.iter().collect();
         let (mut reasons, mut may_change) = (Vec::new(), false);
-        let hard = self.conditions().into_iter().map(|check| (check, true));
+        let hard = self.hard_filters().into_iter().map(|check| (check, true));
         let soft = self
             .reachability_preferences(ledger.state)
             .into_iter()
@@ -267,7 +267,7 @@ impl<'a> PlacementQuery<'a> {
             if excluded.is_empty() || kept.is_empty() && !is_hard {
                 continue;
             }
-            may_change |= check.may_change();
+            may_change |= check.may_be_stale();
             reasons.push(format!("{}: not {}", check.description(), host_names(&excluded)));
             candidates = kept;
         }
@@ -308,7 +308,7 @@ impl<'a> HostCheck<'a> {
     }
 
     /// Excludes hosts that have an unmanaged local container with the same id as a group member.
-    pub(crate) fn has_no_stray(state: &'a State, group: &Group<'_>) -> Self {
+    pub(crate) fn has_no_id_conflict(state: &'a State, group: &Group<'_>) -> Self {
         let hosts = state
             .faults
             .iter()
@@ -323,7 +323,7 @@ impl<'a> HostCheck<'a> {
 
     /// Whether the check may be using stale data: hosts report removals, images and local containers with a
     /// short delay.
-    fn may_change(&self) -> bool {
+    fn may_be_stale(&self) -> bool {
         matches!(
             self,
             Self::Affinity(_) | Self::Memory(_) | Self::Cpus(_) | Self::Ports(_) | Self::Slots(_)

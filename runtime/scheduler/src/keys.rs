@@ -26,7 +26,7 @@ use berth_wire::cluster::DIRECTORY;
 
 /// The key of a document about a host, a name or a rejection.
 #[must_use]
-pub fn of(kind: &str, id: &str) -> String {
+pub fn document_key(kind: &str, id: &str) -> String {
     format!("{DIRECTORY}/{kind}/{id}")
 }
 
@@ -45,7 +45,7 @@ pub fn membership() -> String {
 /// The key that exists during a rotation of the cluster CA.
 #[must_use]
 pub fn next_ca() -> String {
-    of("authority", "next")
+    document_key("authority", "next")
 }
 
 /// The key of the placement strategy.

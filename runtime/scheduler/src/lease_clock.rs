@@ -123,7 +123,7 @@ mod tests {
         lease: "word",
     };
 
-    fn placement(state: &mut State, host: &str, index: u64) {
+    fn set_placement(state: &mut State, host: &str, index: u64) {
         let placement = format!(r#"{{"host":"{host}","generation":1}}"#);
         state.apply(&keys::container("c", "place"), Some(&placement), index);
     }
@@ -133,15 +133,15 @@ mod tests {
         let at = Duration::from_secs;
         let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
         let host = serde_json::to_string(&berth_wire::cluster::HostDocument::default()).expect("a document");
-        state.apply(&keys::of("hosts", "a"), Some(&host), 1);
-        placement(&mut state, "a", 2);
+        state.apply(&keys::document_key("hosts", "a"), Some(&host), 1);
+        set_placement(&mut state, "a", 2);
         let mut renew = |state: &State, sent, confirmed, index| {
             let write = lease_clock.start_write(state, at(sent));
             lease_clock.confirm(write, LEASE, index, at(confirmed));
             (write.is_visible, lease_clock.deadline(state, AGENT, "c", 1).as_secs())
         };
         assert_eq!(renew(&state, 100, 101, 3), (true, 0), "the state is behind");
-        state.apply(&keys::of("leases", "a"), Some("word"), 3);
+        state.apply(&keys::document_key("leases", "a"), Some("word"), 3);
         assert_eq!(
             renew(&state, 103, 105, 4),
             (false, 111),
@@ -153,11 +153,11 @@ mod tests {
             "a late response proves nothing"
         );
         assert_eq!(renew(&state, 113, 113, 9), (true, 0), "it may have moved meanwhile");
-        placement(&mut state, "b", 9);
+        set_placement(&mut state, "b", 9);
         assert_eq!(renew(&state, 116, 116, 10), (false, 0), "it has moved");
-        placement(&mut state, "a", 11);
+        set_placement(&mut state, "a", 11);
         assert_eq!(renew(&state, 119, 119, 12), (false, 127));
-        placement(&mut state, "b", 13);
+        set_placement(&mut state, "b", 13);
         assert_eq!(renew(&state, 122, 122, 14), (false, 130), "it is handed over");
     }
 
@@ -168,9 +168,9 @@ mod tests {
         assert!(!lease_clock.is_guaranteed_valid(&state, at(100)));
         let write = lease_clock.start_write(&state, at(100));
         lease_clock.confirm(write, LEASE, 3, at(100));
-        placement(&mut state, "a", 2);
+        set_placement(&mut state, "a", 2);
         assert!(!lease_clock.is_guaranteed_valid(&state, at(101)));
-        placement(&mut state, "b", 3);
+        set_placement(&mut state, "b", 3);
         assert!(lease_clock.is_guaranteed_valid(&state, at(107)));
         assert!(!lease_clock.is_guaranteed_valid(&state, at(108)));
     }

@@ -59,7 +59,7 @@ impl<'a> HostUsage<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
         let status = state.status.get(&host.id).map(|status| &status.host);
         let local = status.map(|status| &status.inventory.reserved);
-        let containers = state.listed_on(&host.id);
+        let containers = state.containers_listed_on(&host.id);
         let running = containers
             .filter(|container| container.state == "running" && !state.containers.contains_key(&container.id));
         let ports = local.into_iter().flat_map(|local| &local.ports);
@@ -132,7 +132,7 @@ pub(crate) struct ResourceLedger<'a> {
 }
 
 impl<'a> ResourceLedger<'a> {
-    pub(crate) fn of(state: &'a State) -> Self {
+    pub(crate) fn from_state(state: &'a State) -> Self {
         let mut ledger = Self {
             state,
             accounts: state.hosts.values().map(|host| HostUsage::new(state, host)).collect(),
@@ -145,7 +145,7 @@ impl<'a> ResourceLedger<'a> {
             if let Some(account) = container
                 .plan
                 .as_ref()
-                .and_then(|plan| ledger.account_mut(&plan.standby))
+                .and_then(|plan| ledger.host_usage_mut(&plan.standby))
             {
                 account.standby_count += 1;
             }
@@ -162,17 +162,17 @@ impl<'a> ResourceLedger<'a> {
             .ok()
     }
 
-    pub(crate) fn account(&self, host: &str) -> Option<&HostUsage<'a>> {
+    pub(crate) fn host_usage(&self, host: &str) -> Option<&HostUsage<'a>> {
         self.accounts.get(self.position(host)?)
     }
 
-    pub(crate) fn account_mut(&mut self, host: &str) -> Option<&mut HostUsage<'a>> {
+    pub(crate) fn host_usage_mut(&mut self, host: &str) -> Option<&mut HostUsage<'a>> {
         let at = self.position(host)?;
         self.accounts.get_mut(at)
     }
 
     pub(crate) fn add(&mut self, host: &str, id: &'a str, container: &'a Container) {
-        if let Some(account) = self.account_mut(host) {
+        if let Some(account) = self.host_usage_mut(host) {
             account.add(id, container);
         }
     }
@@ -181,7 +181,7 @@ impl<'a> ResourceLedger<'a> {
 /// Reserved memory in bytes and nano-CPUs, by host id.
 #[must_use]
 pub fn reserved_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
-    let accounts = ResourceLedger::of(state).accounts.into_iter();
+    let accounts = ResourceLedger::from_state(state).accounts.into_iter();
     accounts
         .map(|account| (account.host.id.as_str(), (account.memory, account.nano_cpus)))
         .collect()

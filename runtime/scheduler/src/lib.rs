@@ -51,4 +51,4 @@ pub use restore::writes_after_restore;
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, ContainerState, State, Stored};
-pub use writes::{cancel_start, fence, move_order, release, retire, submit, upload, withdraw};
+pub use writes::{cancel_start, fence, force_remove_container, move_order, release, submit, upload, withdraw_request};

@@ -62,7 +62,7 @@ pub(crate) fn conflicting_name<'a>(state: &State, group: &Group<'a>, host: &str)
 }
 
 /// The name of a network in which a group member has a static address. Hosts do not report their subnets.
-pub(crate) fn with_fixed_address<'a>(group: &Group<'a>) -> Option<&'a str> {
+pub(crate) fn network_with_static_address<'a>(group: &Group<'a>) -> Option<&'a str> {
     let is_fixed = |(id, name): &(&str, &str)| {
         group
             .members

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::{MoveRow, Strategy};
 
-use crate::group::{Group, groups};
+use crate::group::{Group, colocation_groups};
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::{ResourceLedger, reserved_resources};
 use crate::state::State;
@@ -17,14 +17,14 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
     if state.strategy == Strategy::Binpack {
         return Vec::new();
     }
-    let mut ledger = ResourceLedger::of(state);
+    let mut ledger = ResourceLedger::from_state(state);
     let mut counts: BTreeMap<&str, usize> = ledger
         .accounts
         .iter()
         .map(|account| (account.host.id.as_str(), account.count))
         .collect();
     let mut movable: BTreeMap<&str, Vec<Group<'_>>> = BTreeMap::new();
-    for group in groups(state.containers.iter()) {
+    for group in colocation_groups(state.containers.iter()) {
         if group.is_settled()
             && group.fails_over()
             && group.auto_remove_member().is_none()
@@ -81,7 +81,7 @@ fn select_target<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, less_loaded
     demand.filters.extend([
         HostCheck::OneOf(String::new(), less_loaded),
         HostCheck::can_fetch(state, group, 0),
-        HostCheck::has_no_stray(state, group),
+        HostCheck::has_no_id_conflict(state, group),
     ]);
     demand.choose(ledger).host
 }

@@ -76,7 +76,7 @@ impl LocalState {
         // Every aborted move finishes by writing a new report.
         let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
         let is_stopped_by_move =
-            container.is_old_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
+            container.is_old_instance_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
         container.state() == ContainerState::Resuming
             && is_stopped_by_move
             && container.run_state() == RunState::Running
@@ -151,7 +151,7 @@ pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bo
     let is_allowed = |container: &Container| {
         let placement = container.placement.as_ref();
         placement.is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
-            && (!container.is_handing_over() || container.is_old_stopped())
+            && (!container.is_handing_over() || container.is_old_instance_stopped())
     };
     agent.is_current(state) && state.containers.get(id).is_some_and(is_allowed)
 }
@@ -182,25 +182,28 @@ impl Agent<'_> {
             .collect();
         let mut steps: Vec<(String, ReconcileStep)> = ids
             .into_iter()
-            .filter_map(|id| Some((id.clone(), self.step(state, local, id)?)))
+            .filter_map(|id| Some((id.clone(), self.next_step(state, local, id)?)))
             .collect();
         let is_correction =
             |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
         if state.restored.contains_key(self.host) && self.is_current(state) && !steps.iter().any(is_correction) {
             // The store's records of this host's containers are now accurate. This step has no container id.
-            let confirm = self.writes().delete(keys::of("restored", self.host)).build();
+            let confirm = self
+                .new_transaction()
+                .delete(keys::document_key("restored", self.host))
+                .build();
             steps.push((String::new(), ReconcileStep::Confirm(confirm)));
         }
         steps
     }
 
-    fn writes(&self) -> TransactionBuilder {
+    fn new_transaction(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
         writes.if_lease(self.host, self.lease);
         writes
     }
 
-    fn step(&self, state: &State, local: &LocalState, id: &str) -> Option<ReconcileStep> {
+    fn next_step(&self, state: &State, local: &LocalState, id: &str) -> Option<ReconcileStep> {
         let instance = local.instances.get(id);
         if let Some(eviction) = state.eviction(self.host, id) {
             let observed = instance.and_then(|instance| instance.observed.as_ref());
@@ -236,7 +239,7 @@ impl Agent<'_> {
                 {
                     return Some(ReconcileStep::Remove);
                 }
-                (_, false) => return Some(self.unknown_instance(state, id, container, instance)),
+                (_, false) => return Some(self.reconcile_unknown_instance(state, id, container, instance)),
             }
         }
         match container.state() {
@@ -264,7 +267,13 @@ impl Agent<'_> {
 
     /// Handles an instance with neither a report nor an eviction: a client removed it, or the store was
     /// restored from a backup.
-    fn unknown_instance(&self, state: &State, id: &str, container: &Container, instance: &Instance) -> ReconcileStep {
+    fn reconcile_unknown_instance(
+        &self,
+        state: &State,
+        id: &str,
+        container: &Container,
+        instance: &Instance,
+    ) -> ReconcileStep {
         let Some(observed) = &instance.observed else {
             return ReconcileStep::Remove;
         };
@@ -286,7 +295,7 @@ impl Agent<'_> {
             host: self.host.to_owned(),
             generation: instance.generation,
         };
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
@@ -340,8 +349,8 @@ impl Agent<'_> {
     /// Deletes the keys of a container that no longer exists here: a client removed it, or it moved away
     /// after a backup.
     fn delete_records(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> ReconcileStep {
-        let mut writes = self.writes();
-        writes.if_unchanged(id, container).evict_staged(id, container);
+        let mut writes = self.new_transaction();
+        writes.if_unchanged(id, container).evict_move_target(id, container);
         // Until this host confirms its containers after a restore, the client may only have removed an
         // instance that it knew was superseded.
         if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
@@ -354,7 +363,7 @@ impl Agent<'_> {
     fn report_failure(&self, id: &str, container: &Container, failure: &Failure) -> Option<Transaction> {
         let key = keys::container(id, "failure");
         container.failed().is_none().then(|| {
-            self.writes()
+            self.new_transaction()
                 .if_placement_unchanged(id, container)
                 .set(key, failure)
                 .build()
@@ -391,7 +400,7 @@ impl Agent<'_> {
             (ContainerState::Resuming, _) if is_unstarted && local.needs_start(id, container) => self
                 .may_start(state, local, id, container)
                 .then_some(ReconcileStep::Start),
-            (_, Some(observed)) => self.report(state, local, (id, container), observed.clone()),
+            (_, Some(observed)) => self.report_and_start(state, local, (id, container), observed.clone()),
             // A new container does not wait for containers it references: if one has moved away, the client
             // gets the engine's error.
             (_, None) => {
@@ -402,7 +411,7 @@ impl Agent<'_> {
     }
 
     /// Updates an instance's report, then starts the instance if it has moved here.
-    fn report(
+    fn report_and_start(
         &self,
         state: &State,
         local: &LocalState,
@@ -425,7 +434,7 @@ impl Agent<'_> {
         {
             return (needs_start && self.may_start(state, local, id, container)).then_some(ReconcileStep::Start);
         }
-        if report_order::must_wait(state, local, (id, container), &observed) {
+        if report_order::must_defer_report(state, local, (id, container), &observed) {
             return None;
         }
         // Conditional on the previous report: otherwise a delayed write could mark a running container as
@@ -435,7 +444,7 @@ impl Agent<'_> {
             is_created: true,
             observed: Some(observed),
         };
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes
             .if_unchanged(id, container)
             .set(keys::container(id, "report"), &report)
@@ -449,7 +458,7 @@ impl Agent<'_> {
     /// Claims the container for this host. After that, it cannot return to the previous host.
     fn claim(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes.if_unchanged(id, container);
         if let Some(report) = &container.report {
             let old = &report.placement;

@@ -21,21 +21,21 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     }
     let mut writes = TransactionBuilder::default();
     // The token may have been revoked since. `berth up` creates a new one.
-    let token = keys::of("tokens", "join");
+    let token = keys::document_key("tokens", "join");
     if backup.contains_key(&token) {
         writes.delete(token);
     }
     for host in state.leases.keys() {
-        writes.delete(keys::of("leases", host));
+        writes.delete(keys::document_key("leases", host));
     }
     for host in state.hosts.keys() {
-        writes.set(keys::of("restored", host), &true);
+        writes.set(keys::document_key("restored", host), &true);
     }
     for (host, settings) in &state.settings {
         if settings.host.availability == Availability::Drain {
             let mut paused = Settings::clone(settings);
             paused.host.availability = Availability::Pause;
-            writes.set(keys::of("settings", host), &paused);
+            writes.set(keys::document_key("settings", host), &paused);
         }
     }
     // A host that created a container after the backup will reclaim it.

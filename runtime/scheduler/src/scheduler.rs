@@ -71,7 +71,7 @@ impl Scheduler {
             return Vec::new();
         }
         self.timers.start_round(now);
-        let losses = self.timers.losses(state);
+        let losses = self.timers.track_host_losses(state);
         let own = state.scheduler.as_ref().filter(|role| *role.value == self.role);
         let term = own
             .map(|role| role.index)
@@ -126,9 +126,9 @@ impl Scheduler {
                     .has_elapsed(Timer::Unscheduled(term, request), SCHEDULER_TIMEOUT)
             });
         }
-        let own_rank = state.hosts.get(&self.role.host).map(|host| rank(host));
+        let own_rank = state.hosts.get(&self.role.host).map(|host| election_rank(host));
         let hosts = state.hosts.iter();
-        let before = hosts.filter(|(id, host)| Some(rank(host)) < own_rank && state.is_ready(id));
+        let before = hosts.filter(|(id, host)| Some(election_rank(host)) < own_rank && state.is_ready(id));
         let steps = (1..=MAX_STAGGER_STEPS).zip(before).last().map_or(0, |(steps, _)| steps);
         self.timers
             .has_elapsed(Timer::NoScheduler(term), steps * ELECTION_STAGGER_MS)
@@ -136,6 +136,6 @@ impl Scheduler {
 }
 
 /// The order in which hosts become the scheduler: members of the store first, and then the oldest.
-fn rank(host: &HostDocument) -> (bool, i64, &str) {
+fn election_rank(host: &HostDocument) -> (bool, i64, &str) {
     (!host.is_member, host.since, &host.id)
 }

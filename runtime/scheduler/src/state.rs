@@ -107,7 +107,7 @@ impl Container {
     }
 
     /// In a planned move: the old instance is stopped.
-    pub(crate) fn is_old_stopped(&self) -> bool {
+    pub(crate) fn is_old_instance_stopped(&self) -> bool {
         self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
     }
 
@@ -121,7 +121,7 @@ impl Container {
     /// instance has stopped.
     #[must_use]
     pub fn active_host(&self) -> Option<&str> {
-        if self.is_handing_over() && self.is_old_stopped() && self.failed().is_none() {
+        if self.is_handing_over() && self.is_old_instance_stopped() && self.failed().is_none() {
             self.host()
         } else {
             self.instance_host()
@@ -389,7 +389,7 @@ impl State {
     }
 
     /// The lost host of a container, if it has not corrected its records since a restore.
-    pub(crate) fn awaited_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
+    pub(crate) fn unconfirmed_lost_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
         let mut hosts = container.host().into_iter().chain(container.instance_host());
         hosts.find(|host| self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host))
     }
@@ -397,7 +397,7 @@ impl State {
     /// Why a container is pending. After a restore, the scheduler may be unable to write the reason into its plan.
     #[must_use]
     pub fn wait_reason(&self, container: &Container) -> Option<String> {
-        if let Some(host) = self.awaited_host(container) {
+        if let Some(host) = self.unconfirmed_lost_host(container) {
             let name = self.host_name(host);
             return Some(format!(
                 "waits for host {name}: it has not confirmed its containers since the store was restored"
@@ -430,7 +430,7 @@ impl State {
     }
 
     /// The containers in a host's last status, except placed containers that have since been removed.
-    pub fn listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
+    pub fn containers_listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
         self.status.get(host).into_iter().flat_map(|status| {
             status.containers.iter().filter(|container| {
                 !status.placed.contains(StoredStatus::short_id(&container.id))
@@ -439,9 +439,9 @@ impl State {
         })
     }
 
-    /// Like `listed_on`, but for a lost host also excludes containers that have failed over.
-    pub fn remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
-        self.listed_on(host).filter(move |container| {
+    /// Like `containers_listed_on`, but for a lost host also excludes containers that have failed over.
+    pub fn containers_remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
+        self.containers_listed_on(host).filter(move |container| {
             let active = self.containers.get(&container.id).and_then(Container::active_host);
             !self.is_lost(host) || active.is_none_or(|active| active == host)
         })
@@ -463,7 +463,7 @@ impl State {
     }
 
     /// All containers in the same planned move as `container`, including itself.
-    pub(crate) fn moving_with<'a>(
+    pub(crate) fn containers_in_same_move<'a>(
         &'a self,
         container: &'a Container,
     ) -> impl Iterator<Item = (&'a str, &'a Container)> {

@@ -50,7 +50,7 @@ impl TransactionBuilder {
     /// Requires that the host's lease has this value.
     pub(crate) fn if_lease(&mut self, host: &str, value: &str) -> &mut Self {
         self.require(Condition {
-            key: keys::of("leases", host),
+            key: keys::document_key("leases", host),
             prev_value: Some(value.to_owned()),
             ..Condition::default()
         })
@@ -58,8 +58,8 @@ impl TransactionBuilder {
 
     /// Requires that the host is still lost and has no registrations.
     pub(crate) fn if_lost_and_unregistered(&mut self, host: &str) -> &mut Self {
-        self.if_missing(keys::of("leases", host))
-            .if_missing(keys::of("registrations", host))
+        self.if_missing(keys::document_key("leases", host))
+            .if_missing(keys::document_key("registrations", host))
     }
 
     /// Requires that the container still exists with the observed placement.
@@ -98,7 +98,7 @@ impl TransactionBuilder {
 
     /// Evicts the instance created for this placement.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
-        self.evict_as(id, placement, Eviction::default())
+        self.write_eviction(id, placement, Eviction::default())
     }
 
     /// Evicts a reported instance because another host is taking over the container. The instance may never
@@ -109,22 +109,22 @@ impl TransactionBuilder {
             has_moved: true,
             ..Eviction::default()
         };
-        self.evict_as(id, &report.placement, eviction)
+        self.write_eviction(id, &report.placement, eviction)
     }
 
-    fn evict_as(&mut self, id: &str, placement: &Placement, mut eviction: Eviction) -> &mut Self {
+    fn write_eviction(&mut self, id: &str, placement: &Placement, mut eviction: Eviction) -> &mut Self {
         eviction.generation = placement.generation;
         self.set(keys::eviction(&placement.host, id), &eviction)
     }
 
     /// Evicts the new instance of a planned move, if one is in progress.
-    pub(crate) fn evict_staged(&mut self, id: &str, container: &Container) -> &mut Self {
-        self.evict_staged_as(id, container, Eviction::default())
+    pub(crate) fn evict_move_target(&mut self, id: &str, container: &Container) -> &mut Self {
+        self.evict_move_target_with(id, container, Eviction::default())
     }
 
-    fn evict_staged_as(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
+    fn evict_move_target_with(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
         match container.placement.as_ref().filter(|_| container.is_handing_over()) {
-            Some(placement) => self.evict_as(id, placement, eviction),
+            Some(placement) => self.write_eviction(id, placement, eviction),
             None => self,
         }
     }
@@ -151,7 +151,7 @@ impl TransactionBuilder {
     /// Removes all documents of a container.
     pub(crate) fn delete_container(&mut self, id: &str) -> &mut Self {
         self.0.writes.push(Write::Delete(DeleteWrite {
-            key: keys::of("containers", id),
+            key: keys::document_key("containers", id),
             recursive: true,
             ..DeleteWrite::default()
         }));
@@ -159,7 +159,7 @@ impl TransactionBuilder {
     }
 
     /// Removes a container from the cluster, and its instance from its host.
-    pub(crate) fn retire(&mut self, id: &str, container: &Container) -> &mut Self {
+    pub(crate) fn evict_and_delete(&mut self, id: &str, container: &Container) -> &mut Self {
         self.evict_instances(id, container, false).delete_container(id)
     }
 
@@ -189,9 +189,9 @@ impl TransactionBuilder {
         };
         if let Some(report) = &container.report {
             let is_unmade = report.observed.is_none();
-            self.evict_as(id, &report.placement, Eviction { is_unmade, ..eviction });
+            self.write_eviction(id, &report.placement, Eviction { is_unmade, ..eviction });
         }
-        self.evict_staged_as(id, container, eviction)
+        self.evict_move_target_with(id, container, eviction)
     }
 
     pub(crate) fn build(&mut self) -> Transaction {
@@ -204,13 +204,15 @@ impl TransactionBuilder {
 pub fn submit(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
     let mut writes = TransactionBuilder::default();
-    writes.if_missing(key.clone()).if_missing(keys::of("refusals", id));
+    writes
+        .if_missing(key.clone())
+        .if_missing(keys::document_key("refusals", id));
     writes.set(key, request).build()
 }
 
 /// Cancels a request unless a host has already claimed it.
 #[must_use]
-pub fn withdraw(id: &str) -> Transaction {
+pub fn withdraw_request(id: &str) -> Transaction {
     TransactionBuilder::default()
         .if_missing(keys::container(id, "report"))
         .delete_container(id)
@@ -220,7 +222,7 @@ pub fn withdraw(id: &str) -> Transaction {
 /// Removes a container whose host is unresponsive; the host removes its instance when it recovers. `None` if
 /// the container does not exist.
 #[must_use]
-pub fn retire(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
+pub fn force_remove_container(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
     let (container, mut writes) = (state.containers.get(id)?, TransactionBuilder::default());
     writes
         .evict_instances(id, container, with_volumes)

@@ -6,7 +6,7 @@ use crc32c::crc32c_append;
 
 use crate::records::{History, KEY, Record, Tables, Version};
 
-fn append(hash: u32, (key, value): Record) -> u32 {
+fn hash_record(hash: u32, (key, value): Record) -> u32 {
     crc32c_append(crc32c_append(hash, &key), &value)
 }
 
@@ -31,15 +31,17 @@ pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) ->
     let counted = versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
     counted
         .map(Version::into_record)
-        .fold(crc32c::crc32c(KEY.as_bytes()), append)
+        .fold(crc32c::crc32c(KEY.as_bytes()), hash_record)
 }
 
 /// A hash of all buckets, equal on members that have applied the same entries. etcd's also covers its members and versions, so
 /// the two cannot be compared.
 pub fn hash(tables: &Tables, history: &impl History) -> u32 {
     let keys = history.versions().map(Version::into_record);
-    let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), append);
+    let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), hash_record);
     tables.buckets().into_iter().fold(hash, |hash, (name, records)| {
-        records.into_iter().fold(crc32c_append(hash, name.as_bytes()), append)
+        records
+            .into_iter()
+            .fold(crc32c_append(hash, name.as_bytes()), hash_record)
     })
 }

@@ -101,7 +101,7 @@ impl<R: Read + Seek> Import<R> {
     ///
     /// # Errors
     /// If the file is unreadable or corrupt.
-    pub fn versions(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
+    pub fn for_each_version(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
         self.for_each_record(KEY, |key, value| {
             let version = Version::from_record(key, value)?;
             // `etcdutl snapshot restore --bump-revision` leaves an empty record.
@@ -123,13 +123,13 @@ impl<R: Read + Seek> Import<R> {
             }
             [AUTH_ENABLED, AUTH_REVISION].contains(&key).then_some(())
         })?;
-        tables.leases = self.messages(LEASE)?;
-        tables.users = self.messages(USERS)?;
-        tables.roles = self.messages(ROLES)?;
+        tables.leases = self.decode_bucket(LEASE)?;
+        tables.users = self.decode_bucket(USERS)?;
+        tables.roles = self.decode_bucket(ROLES)?;
         Ok(tables)
     }
 
-    fn messages<M: Message + Default>(&mut self, bucket: &'static str) -> Result<Vec<M>, ReadError> {
+    fn decode_bucket<M: Message + Default>(&mut self, bucket: &'static str) -> Result<Vec<M>, ReadError> {
         let mut messages = Vec::new();
         self.for_each_record(bucket, |_, value| {
             M::decode(value).map(|message| messages.push(message)).ok()

@@ -19,7 +19,7 @@ impl History for Vec<Version> {
 fn read(file: &[u8], skip_hash_check: bool) -> Result<(Tables, Vec<Version>, i64), ReadError> {
     let import = Import::open(Cursor::new(file), skip_hash_check)?;
     let (tables, revision, mut versions) = (import.tables.clone(), import.revision, Vec::new());
-    import.versions(|version| {
+    import.for_each_version(|version| {
         versions.push(version);
         true
     })?;
@@ -35,7 +35,7 @@ fn write_snapshot(tables: &Tables, versions: &Vec<Version>) -> Vec<u8> {
     file
 }
 
-fn puts(count: i64, bytes: impl Fn(i64) -> usize) -> Vec<Version> {
+fn generate_put_versions(count: i64, bytes: impl Fn(i64) -> usize) -> Vec<Version> {
     let put = |main: i64| Version {
         main,
         sub: 0,
@@ -83,13 +83,13 @@ fn reads_etcd_snapshots_and_matches_etcd_hashes() {
 fn trees_of_every_shape_round_trip() {
     // With one version per leaf, a branch fills at 99 versions, and its parent at about 99 × 98.
     for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
-        let versions = puts(count, |_| 2100);
+        let versions = generate_put_versions(count, |_| 2100);
         let file = write_snapshot(&Tables::default(), &versions);
         assert_eq!(read(&file, false).unwrap().1, versions, "{count}");
     }
     for versions in [
-        puts(10_000, |_| 2100),
-        puts(300, |main| (main * main % 9001).try_into().unwrap()),
+        generate_put_versions(10_000, |_| 2100),
+        generate_put_versions(300, |main| (main * main % 9001).try_into().unwrap()),
     ] {
         let file = write_snapshot(&Tables::default(), &versions);
         assert!(read(&file[..file.len() - 32], true).unwrap().1 == versions);
@@ -98,19 +98,22 @@ fn trees_of_every_shape_round_trip() {
 
 #[test]
 fn full_hash_covers_the_tables() {
-    let versions = puts(2, |_| 1);
+    let versions = generate_put_versions(2, |_| 1);
     let leased = Tables {
         leases: vec![Lease { id: 1, ttl: 5 }],
         ..Tables::default()
     };
     assert_ne!(hash(&leased, &versions), hash(&Tables::default(), &versions));
-    assert_ne!(hash(&leased, &versions), hash(&leased, &puts(2, |_| 2)));
+    assert_ne!(
+        hash(&leased, &versions),
+        hash(&leased, &generate_put_versions(2, |_| 2))
+    );
 }
 
 #[test]
 fn errors_describe_the_corruption() {
     // Page order: two meta pages, the freelist, three key leaves, their branch, and so on.
-    let file = write_snapshot(&Tables::default(), &puts(3, |_| 2100));
+    let file = write_snapshot(&Tables::default(), &generate_put_versions(3, |_| 2100));
     let without_checksum = &file[..file.len() - 32];
     let error_of = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
     let error_with_byte = |file: &[u8], at: usize, byte: u8| {
@@ -179,7 +182,7 @@ fn page_header_bit_flip_never_silently_loses_records() {
             compacted: Some(20),
             ..Tables::default()
         },
-        &puts(24, |_| 900),
+        &generate_put_versions(24, |_| 900),
     );
     for mut file in corpus("bolt").into_iter().map(|(_, file)| file).chain([own]) {
         file.truncate(file.len() - 32);
@@ -195,7 +198,7 @@ fn page_header_bit_flip_never_silently_loses_records() {
             }
         }
     }
-    let mut versions = puts(5, |_| 1);
+    let mut versions = generate_put_versions(5, |_| 1);
     versions.remove(2);
     assert!(matches!(
         read(&write_snapshot(&Tables::default(), &versions), false),
@@ -206,7 +209,7 @@ fn page_header_bit_flip_never_silently_loses_records() {
 #[test]
 fn fuzz_any_file_is_read_or_rejected() {
     let mut seeds: Vec<Vec<u8>> = corpus("bolt").into_iter().map(|(_, file)| file).collect();
-    seeds.push(write_snapshot(&Tables::default(), &puts(8, |_| 900)));
+    seeds.push(write_snapshot(&Tables::default(), &generate_put_versions(8, |_| 900)));
     seeds.iter_mut().for_each(|file| file.truncate(file.len() - 32));
     let mut mutator = Mutator::new("bolt", seeds.clone(), &[], 1 << 17);
     let (mut valid, mut rejected) = (0, 0);

@@ -19,7 +19,7 @@ pub(crate) struct RunQueue {
 }
 
 impl RunQueue {
-    pub(crate) fn move_to(&self, ready_streams: &mut VecDeque<u32>) {
+    pub(crate) fn drain_into(&self, ready_streams: &mut VecDeque<u32>) {
         ready_streams.extend(lock(&self.streams).drain(..));
     }
 
@@ -82,7 +82,7 @@ impl Inbox {
     }
 
     /// The number of bytes that the call has not read yet.
-    pub(crate) fn unread(&self) -> usize {
+    pub(crate) fn unread_bytes(&self) -> usize {
         lock(&self.unread).bytes.len()
     }
 

@@ -233,7 +233,7 @@ impl<S: Service> Calls<S> {
     }
 
     /// Handles a WINDOW_UPDATE for the connection.
-    pub(crate) fn grant(&mut self, bytes: u32) -> Result<(), Violation> {
+    pub(crate) fn handle_connection_window_update(&mut self, bytes: u32) -> Result<(), Violation> {
         self.window += i64::from(bytes);
         if bytes == 0 {
             Err(Reason::Protocol.violation("WINDOW_UPDATE has a zero increment"))
@@ -245,7 +245,7 @@ impl<S: Service> Calls<S> {
     }
 
     /// Handles a WINDOW_UPDATE for a stream.
-    pub(crate) fn grant_stream(&mut self, id: u32, bytes: u32, output: &mut Output) {
+    pub(crate) fn handle_stream_window_update(&mut self, id: u32, bytes: u32, output: &mut Output) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
@@ -302,24 +302,24 @@ impl<S: Service> Calls<S> {
         if std::mem::take(&mut self.initial_window_grew) {
             self.streams.values().for_each(Stream::resume);
         }
-        self.queue.move_to(&mut self.ready_streams);
+        self.queue.drain_into(&mut self.ready_streams);
         // Once Tokio's cooperative budget is exhausted, a polled call would only reschedule itself.
         while has_budget_remaining()
             && let Some(id) = self.ready_streams.pop_front()
         {
-            self.step(id, false, output);
+            self.poll_stream(id, false, output);
         }
         while self.can_send(output)
             && let Some(id) = self.send_queue.pop_front()
         {
-            self.step(id, true, output);
+            self.poll_stream(id, true, output);
         }
         if self.pending <= MAX_PENDING_BYTES {
             self.recv_window.send_window_update(0, output);
         }
     }
 
-    fn step(&mut self, id: u32, is_from_send_queue: bool, output: &mut Output) {
+    fn poll_stream(&mut self, id: u32, is_from_send_queue: bool, output: &mut Output) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
@@ -336,7 +336,7 @@ impl<S: Service> Calls<S> {
         self.pending += stream.pending_bytes();
         self.unsent_bytes += stream.unsent();
         if stream.recv_window.unread > 0 {
-            let read = stream.recv_window.unread - stream.inbox.unread();
+            let read = stream.recv_window.unread - stream.inbox.unread_bytes();
             stream.recv_window.unread -= read;
             stream.recv_window.consumed += read;
             self.unread -= read;
@@ -398,7 +398,7 @@ impl<S: Service> Stream<S> {
         {
             let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
             match self.state {
-                CallState::Calling(_) => output.fail(id, status),
+                CallState::Calling(_) => output.send_trailers_only(id, status),
                 CallState::Responding(..) => output.trailers(id, Err(status)),
             }
             return PollOutcome::Finished;
@@ -412,7 +412,7 @@ impl<S: Service> Stream<S> {
                         self.state = CallState::Responding(response, Bytes::new());
                     }
                     Poll::Ready(Err(status)) => {
-                        output.fail(id, status);
+                        output.send_trailers_only(id, status);
                         return PollOutcome::Finished;
                     }
                 },
@@ -435,7 +435,7 @@ impl<S: Service> Stream<S> {
                 CallState::Responding(_, unsent) => {
                     let allowed = usize::try_from((initial_window + self.credit).min(*window)).unwrap_or(0);
                     let count = unsent.len().min(allowed).min(output.free_space());
-                    output.data(id, &unsent[..count]);
+                    output.send_data(id, &unsent[..count]);
                     unsent.advance(count);
                     self.sent_since_progress += count;
                     if unsent.is_empty() || self.sent_since_progress >= PROGRESS_BYTES {

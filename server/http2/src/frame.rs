@@ -124,7 +124,7 @@ impl<'a> Frame<'a> {
     }
 
     /// The payload of DATA or HEADERS, without padding and priority.
-    pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
+    pub(crate) fn unpadded_payload(&self) -> Result<&'a [u8], Violation> {
         let mut content = self.payload;
         let mut padding = 0;
         if self.has_flag(flag::PADDED) {

@@ -75,7 +75,7 @@ impl Output {
         self.bytes.len() >= MAX_BUFFER_BYTES
     }
 
-    pub(crate) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    pub(crate) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let [.., high, middle, low] = payload.len().to_be_bytes();
         let [a, b, c, d] = stream.to_be_bytes();
         self.bytes
@@ -83,21 +83,21 @@ impl Output {
         self.bytes.extend_from_slice(payload);
     }
 
-    pub(crate) fn data(&mut self, stream: u32, data: &[u8]) {
+    pub(crate) fn send_data(&mut self, stream: u32, data: &[u8]) {
         self.bytes
             .reserve(data.len() + FRAME_HEADER_BYTES * (data.len() / MAX_PAYLOAD + 1));
         for payload in data.chunks(MAX_PAYLOAD) {
-            self.frame(kind::DATA, 0, stream, payload);
+            self.write_frame(kind::DATA, 0, stream, payload);
         }
     }
 
     pub(crate) fn reset(&mut self, stream: u32, reason: Reason) {
-        self.frame(kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
+        self.write_frame(kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
     /// Sends a WINDOW_UPDATE for a stream, or for the connection if `stream` is 0.
     pub(crate) fn window_update(&mut self, stream: u32, bytes: u32) {
-        self.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+        self.write_frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
     pub(crate) fn go_away(&mut self, last_stream: u32, reason: Reason, text: &str) {
@@ -106,7 +106,7 @@ impl Output {
             &(reason as u32).to_be_bytes(),
             text.as_bytes(),
         ];
-        self.frame(kind::GOAWAY, 0, 0, &payload.concat());
+        self.write_frame(kind::GOAWAY, 0, 0, &payload.concat());
     }
 
     /// Stops using the dynamic table, because the client set its size below the HPACK default.
@@ -132,7 +132,7 @@ impl Output {
     }
 
     /// Sends a trailers-only response, which has a status and no messages.
-    pub(crate) fn fail(&mut self, stream: u32, status: Status) {
+    pub(crate) fn send_trailers_only(&mut self, stream: u32, status: Status) {
         self.send_header_block(stream, flag::END_STREAM, |output| {
             output.add_response_headers();
             output.add_status(Err(status));
@@ -172,10 +172,10 @@ impl Output {
         let block = std::mem::take(&mut self.block);
         let (mut kind, mut flags, mut rest) = (kind::HEADERS, flags, &block[..]);
         while rest.len() > MAX_PAYLOAD {
-            self.frame(kind, flags, stream, &rest[..MAX_PAYLOAD]);
+            self.write_frame(kind, flags, stream, &rest[..MAX_PAYLOAD]);
             (kind, flags, rest) = (kind::CONTINUATION, 0, &rest[MAX_PAYLOAD..]);
         }
-        self.frame(kind, flags | flag::END_HEADERS, stream, rest);
+        self.write_frame(kind, flags | flag::END_HEADERS, stream, rest);
         self.block = block;
     }
 }

@@ -57,7 +57,7 @@ impl<S: Service> Session<S> {
         ];
         let settings = settings.map(|(name, value)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
         let mut output = Output::default();
-        output.frame(kind::SETTINGS, 0, 0, &settings.concat());
+        output.write_frame(kind::SETTINGS, 0, 0, &settings.concat());
         output.window_update(0, CONNECTION_WINDOW - DEFAULT_WINDOW);
         Session {
             calls: Calls::new(service),
@@ -76,7 +76,7 @@ impl<S: Service> Session<S> {
         if self.phase == Phase::Open {
             self.phase = Phase::GoAwaySent;
             self.output.go_away(MAX_31_BITS, Reason::NoError, "");
-            self.output.frame(kind::PING, 0, 0, &SHUTDOWN_PING);
+            self.output.write_frame(kind::PING, 0, 0, &SHUTDOWN_PING);
         }
     }
 
@@ -144,27 +144,29 @@ impl<S: Service> Session<S> {
         match (frame.kind, frame.stream) {
             (kind::HEADERS, stream) if stream % 2 == 1 => {
                 if frame.has_flag(flag::END_HEADERS) {
-                    return self.handle_headers(stream, frame.content()?, is_last);
+                    return self.handle_headers(stream, frame.unpadded_payload()?, is_last);
                 }
                 self.block = Some(PartialHeaderBlock {
                     stream,
                     is_last,
-                    bytes: frame.content()?.to_vec(),
+                    bytes: frame.unpadded_payload()?.to_vec(),
                     frames: 1,
                 });
             }
             (kind::DATA, stream) if was_opened => {
-                let data = (frame.content()?, frame.payload.len());
+                let data = (frame.unpadded_payload()?, frame.payload.len());
                 self.calls.deliver(stream, data, is_last, &mut self.output)?;
             }
             (kind::RST_STREAM, stream) if was_opened => {
                 frame.fixed_payload::<4>()?;
                 self.calls.close(stream);
             }
-            (kind::WINDOW_UPDATE, 0) => self.calls.grant(read_u31(frame.fixed_payload()?))?,
+            (kind::WINDOW_UPDATE, 0) => self
+                .calls
+                .handle_connection_window_update(read_u31(frame.fixed_payload()?))?,
             (kind::WINDOW_UPDATE, stream) if was_opened => {
                 self.calls
-                    .grant_stream(stream, read_u31(frame.fixed_payload()?), &mut self.output);
+                    .handle_stream_window_update(stream, read_u31(frame.fixed_payload()?), &mut self.output);
             }
             (kind::SETTINGS, 0) => self.handle_settings(frame)?,
             (kind::PING, 0) => self.handle_ping(frame)?,
@@ -220,7 +222,7 @@ impl<S: Service> Session<S> {
             Ok((path, metadata)) => self.calls.open(stream, &path, metadata, timeout, is_last),
             Err(HeaderError::Reset(reason)) => output.reset(stream, reason),
             Err(HeaderError::TooLong) => {
-                output.fail(
+                output.send_trailers_only(
                     stream,
                     Status::new(Code::ResourceExhausted, "the metadata has more than 16 KiB"),
                 );
@@ -252,14 +254,14 @@ impl<S: Service> Session<S> {
                 _ => {}
             }
         }
-        self.output.frame(kind::SETTINGS, flag::ACK, 0, &[]);
+        self.output.write_frame(kind::SETTINGS, flag::ACK, 0, &[]);
         Ok(())
     }
 
     fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
         let payload = frame.fixed_payload()?;
         if !frame.has_flag(flag::ACK) {
-            self.output.frame(kind::PING, flag::ACK, 0, &payload);
+            self.output.write_frame(kind::PING, flag::ACK, 0, &payload);
         } else if payload == SHUTDOWN_PING && self.phase == Phase::GoAwaySent {
             self.phase = Phase::Closing(self.last_stream);
             self.output.go_away(self.last_stream, Reason::NoError, "");

@@ -46,7 +46,7 @@ impl Builder {
     }
 
     /// Adds a lease. If `serial` is `None`, the next serial is assigned.
-    pub fn lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), InvalidKeyspace> {
+    pub fn add_lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), InvalidKeyspace> {
         let leases = &mut self.keyspace.leases;
         let is_valid = id != 0 && (1..=MAX_LEASE_SECONDS).contains(&ttl) && serial <= Some(leases.grants);
         let is_added = is_valid && leases.add(id, ttl, serial.unwrap_or(leases.grants + 1));
@@ -55,7 +55,7 @@ impl Builder {
 
     /// Adds a key version, which is a tombstone if its `version` is 0; `order` is its sub revision. Add
     /// versions older than the compaction first, then the rest in revision order.
-    pub fn version(&mut self, stored: &KeyValue, order: u32) -> Result<(), InvalidKeyspace> {
+    pub fn add_version(&mut self, stored: &KeyValue, order: u32) -> Result<(), InvalidKeyspace> {
         let keyspace = &mut self.keyspace;
         let modified = stored.mod_revision;
         let is_old = modified < keyspace.compacted;

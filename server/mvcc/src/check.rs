@@ -19,7 +19,7 @@ pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     if txn.success.len() == 1 && txn.failure.is_empty() && txn.success[0].request_txn.is_none() {
         return Ok(());
     }
-    WriteSet::of_branches(txn).map(drop)
+    WriteSet::from_branches(txn).map(drop)
 }
 
 fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
@@ -59,13 +59,13 @@ struct WriteSet<'a> {
 
 impl<'a> WriteSet<'a> {
     /// The writes of both branches. Only one branch runs, so they cannot conflict with each other.
-    fn of_branches(txn: &'a TxnRequest) -> Result<WriteSet<'a>, Error> {
-        let mut writes = WriteSet::of_operations(&txn.success)?;
-        writes.add(WriteSet::of_operations(&txn.failure)?);
+    fn from_branches(txn: &'a TxnRequest) -> Result<WriteSet<'a>, Error> {
+        let mut writes = WriteSet::from_operations(&txn.success)?;
+        writes.add(WriteSet::from_operations(&txn.failure)?);
         Ok(writes)
     }
 
-    fn of_operations(list: &'a [RequestOp]) -> Result<WriteSet<'a>, Error> {
+    fn from_operations(list: &'a [RequestOp]) -> Result<WriteSet<'a>, Error> {
         let mut writes = WriteSet::default();
         for operation in list.iter().filter_map(RequestOp::operation) {
             let mut more = WriteSet::default();
@@ -75,7 +75,7 @@ impl<'a> WriteSet<'a> {
                 // etcd allows an open-ended delete (`--from-key`) and puts in that range within one revision.
                 Operation::Delete(delete) if delete.range_end[..] == [0] => {}
                 Operation::Delete(delete) => more.deletes.push(Span::new(&delete.key, &delete.range_end)),
-                Operation::Txn(nested) => more = WriteSet::of_branches(nested)?,
+                Operation::Txn(nested) => more = WriteSet::from_branches(nested)?,
             }
             if !writes.puts.is_disjoint(&more.puts)
                 || writes.deletes_any_put_of(&more)

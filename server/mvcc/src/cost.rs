@@ -23,7 +23,7 @@ impl Cost {
     pub fn depends_on_state(txn: &TxnRequest) -> bool {
         let has_range = |txn: &TxnRequest| txn.compare.iter().any(|compare| !compare.range_end.is_empty());
         has_range(txn)
-            || txn.any(&mut |operation| match operation {
+            || txn.any_operation(&mut |operation| match operation {
                 Operation::Put(put) => put.ignore_value,
                 Operation::Txn(nested) => has_range(nested),
                 Operation::Range(_) | Operation::Delete(_) => false,
@@ -51,7 +51,7 @@ impl Keyspace {
     fn add_cost(&self, txn: &TxnRequest, max_steps: u64, cost: &mut Cost) -> Option<()> {
         for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
             let compared = compare.value.as_deref().unwrap_or_default().len();
-            for version in self.within(Span::new(&compare.key, &compare.range_end)) {
+            for version in self.versions_in_span(Span::new(&compare.key, &compare.range_end)) {
                 cost.add(compared.min(version.value().len()), max_steps)?;
             }
         }

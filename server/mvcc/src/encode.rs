@@ -71,7 +71,7 @@ impl Change {
 }
 
 impl Version {
-    /// Appends the protobuf encoding of [`Version::message`].
+    /// Appends the protobuf encoding of [`Version::to_key_value`].
     pub fn append_message(&self, out: &mut Vec<u8>) {
         put_bytes(out, 1, self.key());
         put_number(out, 2, self.create_revision());

@@ -31,8 +31,12 @@ impl Change {
         };
         Event {
             kind: kind as i32,
-            kv: Some(self.version.message()),
-            prev_kv: self.previous.as_ref().filter(|_| with_previous).map(Version::message),
+            kv: Some(self.version.to_key_value()),
+            prev_kv: self
+                .previous
+                .as_ref()
+                .filter(|_| with_previous)
+                .map(Version::to_key_value),
         }
     }
 
@@ -77,7 +81,7 @@ impl History {
         self.total_retained - self.freed
     }
 
-    fn retained_through(&self, revision: i64) -> u64 {
+    fn retained_bytes_through(&self, revision: i64) -> u64 {
         let last = self.position(revision.saturating_add(1)).checked_sub(1);
         last.map_or(self.freed, |last| self.slots[last].total_retained.max(self.freed))
     }
@@ -110,7 +114,7 @@ impl History {
     }
 
     /// The changes at or after a revision.
-    pub(crate) fn since(&self, revision: i64) -> impl Iterator<Item = &Change> {
+    pub(crate) fn changes_since(&self, revision: i64) -> impl Iterator<Item = &Change> {
         (self.position(revision)..self.slots.len()).map(|position| &self.slots[position].change)
     }
 
@@ -166,7 +170,7 @@ impl History {
     /// Discards history before a revision. That revision's changes remain for watches that start there,
     /// without their previous versions.
     pub(crate) fn compact(&mut self, revision: i64) {
-        self.freed = self.retained_through(revision);
+        self.freed = self.retained_bytes_through(revision);
         self.slots = self.slots.skip(self.position(revision));
         for position in 0..self.position(revision + 1) {
             self.slots[position].change.previous = None;

@@ -3,7 +3,7 @@
 use crate::history::{Change, History};
 use crate::lease::Leases;
 use crate::span::{LiveKeys, Span};
-use crate::version::{Version, mix};
+use crate::version::{Version, mix_into_hash};
 use berth_etcd3::Error;
 use std::fmt;
 
@@ -95,7 +95,7 @@ impl Keyspace {
 
     /// Whether the keyspace is still in its initial state.
     pub fn is_untouched(&self) -> bool {
-        self.revision == FIRST_REVISION && self.compacted == 0 && self.grants() == 0
+        self.revision == FIRST_REVISION && self.compacted == 0 && self.grant_count() == 0
     }
 
     /// How many keys there are.
@@ -109,13 +109,13 @@ impl Keyspace {
     }
 
     /// The newest versions of the keys in a span, in key order.
-    pub fn within<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = &'a Version> {
+    pub fn versions_in_span<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = &'a Version> {
         span.within(&self.live)
     }
 
     /// The uncompacted changes at or after a revision.
     pub fn changes_since(&self, revision: i64) -> impl Iterator<Item = &Change> {
-        self.history.since(revision)
+        self.history.changes_since(revision)
     }
 
     /// The bytes counted towards the quota: approximately the memory used by keys, history and leases.
@@ -143,7 +143,7 @@ impl Keyspace {
     pub fn digest(&self) -> u64 {
         let revisions = [self.revision, self.compacted].map(i64::cast_unsigned);
         let sizes = [self.history.len() as u64, self.bytes(), self.leases.digest()];
-        revisions.into_iter().chain(sizes).fold(self.live_digest, mix)
+        revisions.into_iter().chain(sizes).fold(self.live_digest, mix_into_hash)
     }
 
     /// The versions that a [`crate::Builder`] needs: those older than the compaction in key order, then the

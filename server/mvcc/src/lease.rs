@@ -2,7 +2,7 @@
 
 use crate::key::SharedKey;
 use crate::keyspace::Keyspace;
-use crate::version::{Version, mix};
+use crate::version::{Version, mix_into_hash};
 use berth_etcd3::Error;
 use imbl::{OrdMap, OrdSet};
 
@@ -29,7 +29,7 @@ impl Lease {
     }
 
     fn digest(&self, id: i64) -> u64 {
-        mix(mix(self.serial, id.cast_unsigned()), self.ttl.cast_unsigned())
+        mix_into_hash(mix_into_hash(self.serial, id.cast_unsigned()), self.ttl.cast_unsigned())
     }
 }
 
@@ -47,7 +47,7 @@ impl Leases {
     }
 
     pub(crate) fn digest(&self) -> u64 {
-        mix(self.digest_sum, self.grants)
+        mix_into_hash(self.digest_sum, self.grants)
     }
 
     /// Adds a lease. Returns false if the id already exists.
@@ -100,7 +100,7 @@ impl Keyspace {
     }
 
     /// How many leases were ever granted.
-    pub fn grants(&self) -> u64 {
+    pub fn grant_count(&self) -> u64 {
         self.leases.grants
     }
 

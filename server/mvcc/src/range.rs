@@ -50,9 +50,9 @@ impl Iterator for RangeResult {
     fn next(&mut self) -> Option<KeyValue> {
         let version = self.next_version()?;
         Some(if self.keys_only {
-            version.message_without_value()
+            version.to_key_value_without_value()
         } else {
-            version.message()
+            version.to_key_value()
         })
     }
 }

@@ -83,7 +83,9 @@ impl Keyspace {
 
     /// Evaluates a comparison. A missing key has zero in all numeric fields, and fails any value comparison.
     fn evaluate_compare(&self, compare: &Compare) -> bool {
-        let mut versions = self.within(Span::new(&compare.key, &compare.range_end)).peekable();
+        let mut versions = self
+            .versions_in_span(Span::new(&compare.key, &compare.range_end))
+            .peekable();
         if versions.peek().is_none() {
             return compare.target != CompareTarget::Value as i32 && compare_matches(compare, None);
         }
@@ -129,7 +131,7 @@ impl Keyspace {
     fn delete(&mut self, delete: &DeleteRangeRequest, step: &mut PendingRevision) -> OpResult {
         self.counts.deletes += 1;
         let span = Span::new(&delete.key, &delete.range_end);
-        let deleted: Vec<Version> = self.within(span).cloned().collect();
+        let deleted: Vec<Version> = self.versions_in_span(span).cloned().collect();
         for version in &deleted {
             self.record(Version::tombstone(
                 version.shared_key(),
@@ -216,14 +218,14 @@ impl OpResult {
             OpResult::Put(previous) => {
                 response.response_put = Some(Box::new(PutResponse {
                     header: Some(header),
-                    prev_kv: previous.as_ref().map(Version::message),
+                    prev_kv: previous.as_ref().map(Version::to_key_value),
                 }));
             }
             OpResult::Delete(count, deleted) => {
                 response.response_delete_range = Some(Box::new(DeleteRangeResponse {
                     header: Some(header),
                     deleted: i64::try_from(count).unwrap_or(i64::MAX),
-                    prev_kvs: deleted.iter().map(Version::message).collect(),
+                    prev_kvs: deleted.iter().map(Version::to_key_value).collect(),
                 }));
             }
             OpResult::Txn(nested) => {

@@ -141,14 +141,14 @@ impl Version {
     }
 
     /// Converts to the protobuf `KeyValue` without copying the key or value.
-    pub fn message(&self) -> KeyValue {
+    pub fn to_key_value(&self) -> KeyValue {
         KeyValue {
             value: Bytes::from_owner(ValueRef(self.clone())),
-            ..self.message_without_value()
+            ..self.to_key_value_without_value()
         }
     }
 
-    pub(crate) fn message_without_value(&self) -> KeyValue {
+    pub(crate) fn to_key_value_without_value(&self) -> KeyValue {
         KeyValue {
             key: Bytes::from_owner(self.shared_key()),
             create_revision: self.fields().created,
@@ -165,18 +165,18 @@ impl Version {
         let hash = numbers
             .into_iter()
             .map(i64::cast_unsigned)
-            .fold(self.sub_revision().into(), mix);
+            .fold(self.sub_revision().into(), mix_into_hash);
         [self.key(), self.value()].into_iter().fold(hash, |hash, bytes| {
             let (words, rest) = bytes.as_chunks::<8>();
             let words = words.iter().map(|word| u64::from_le_bytes(*word));
             let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-            words.chain([rest, bytes.len() as u64]).fold(hash, mix)
+            words.chain([rest, bytes.len() as u64]).fold(hash, mix_into_hash)
         })
     }
 }
 
 /// Mixes a `u64` into a hash. For comparing states only; not cryptographic.
-pub(crate) fn mix(hash: u64, word: u64) -> u64 {
+pub(crate) fn mix_into_hash(hash: u64, word: u64) -> u64 {
     let product = (hash ^ word).wrapping_add(1).wrapping_mul(0xd6e8_feb8_6659_fd93);
     product ^ (product >> 32)
 }

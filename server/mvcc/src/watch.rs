@@ -20,7 +20,7 @@ use std::sync::Arc;
 use summary::HistorySummary;
 
 /// Maximum changes scanned per call for a lagging watch; the scan then stops at the next revision boundary.
-const MAX_SCANNED: usize = 1_024;
+const MAX_SCANNED_CHANGES: usize = 1_024;
 
 /// Maximum total bytes of compacted changes that queues retain for their readers. Beyond that, readers get a
 /// compaction error.
@@ -154,7 +154,7 @@ impl<T> Watches<T> {
             let feed = &self.feeds[watch.feed];
             match watch.cursor {
                 WatchCursor::Idle => {}
-                WatchCursor::Queued(from) if feed.serves(from) => waiting += feed.since(from).len(),
+                WatchCursor::Queued(from) if feed.can_serve_from(from) => waiting += feed.changes_since(from).len(),
                 WatchCursor::Queued(_) | WatchCursor::Behind(_) => behind += 1,
             }
         }
@@ -189,7 +189,7 @@ impl<T> Watches<T> {
         feed.watches -= 1;
         feed.idle.remove(&watch.spec, slot);
         if let WatchCursor::Queued(from) = watch.cursor {
-            feed.leave(from);
+            feed.remove_reader(from);
         }
         if feed.watches == 0 {
             self.feeds.remove(watch.feed);
@@ -208,7 +208,7 @@ impl<T> Watches<T> {
             return;
         }
         let changes = keyspace.history.len() - keyspace.history.position(next);
-        if next < keyspace.compacted() || changes.saturating_mul(self.index.steps()) > MAX_DISPATCH_STEPS {
+        if next < keyspace.compacted() || changes.saturating_mul(self.index.lookup_cost()) > MAX_DISPATCH_STEPS {
             return self.mark_all_behind(next, wake);
         }
         let mut matching = Vec::new();
@@ -220,7 +220,7 @@ impl<T> Watches<T> {
                 let (feed, revision) = (&mut self.feeds[*feed], change.version.mod_revision());
                 for slot in feed.idle.take_matching(&change.version) {
                     let watch = &mut self.slots[slot];
-                    watch.cursor = feed.join(revision);
+                    watch.cursor = feed.add_reader(revision);
                     wake(&watch.owner);
                 }
                 feed.fanout = fanout;
@@ -277,7 +277,7 @@ impl<T> Watches<T> {
         let next;
         match watch.cursor {
             WatchCursor::Idle => return Ok(batch),
-            WatchCursor::Queued(from) if feed.serves(from) => {
+            WatchCursor::Queued(from) if feed.can_serve_from(from) => {
                 let request = BatchRequest {
                     from,
                     no_puts: spec.no_puts,
@@ -285,11 +285,12 @@ impl<T> Watches<T> {
                     max_bytes,
                 };
                 let accepts = |version: &Version| spec.accepts(version);
-                (batch.changes, batch.bytes, next) =
-                    feed.batch(request, |feed| collect_batch(feed.since(from), accepts, max_bytes));
+                (batch.changes, batch.bytes, next) = feed.batch(request, |feed| {
+                    collect_batch(feed.changes_since(from), accepts, max_bytes)
+                });
                 batch.fanout = feed.fanout;
-                watch.cursor = next.map_or(WatchCursor::Idle, |next| feed.join(next));
-                feed.leave(from);
+                watch.cursor = next.map_or(WatchCursor::Idle, |next| feed.add_reader(next));
+                feed.remove_reader(from);
             }
             WatchCursor::Queued(from) | WatchCursor::Behind(from) if from < keyspace.compacted() => {
                 return Err(WatchCompacted(keyspace.compacted()));
@@ -324,7 +325,7 @@ fn collect_batch<'a>(
     for (scanned, change) in changes.enumerate() {
         if change.version.mod_revision() != revision {
             (revision, revision_start, earlier_bytes) = (change.version.mod_revision(), taken.len(), bytes);
-            if scanned >= MAX_SCANNED {
+            if scanned >= MAX_SCANNED_CHANGES {
                 return (taken.into(), earlier_bytes, Some(revision));
             }
         }

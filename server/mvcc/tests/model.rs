@@ -22,7 +22,7 @@ struct Model {
     compacted: i64,
 }
 
-fn within(key: &[u8], first: &[u8], end: &[u8]) -> bool {
+fn is_in_range(key: &[u8], first: &[u8], end: &[u8]) -> bool {
     key == first && end.is_empty() || key >= first && (end == b"\0" || key < end)
 }
 
@@ -31,11 +31,11 @@ impl Model {
         i64::try_from(self.states.len()).expect("a small count") - 1
     }
 
-    fn at(&self, revision: i64) -> &Keys {
+    fn keys_at(&self, revision: i64) -> &Keys {
         &self.states[usize::try_from(revision).expect("not negative")]
     }
 
-    fn change(&mut self, keys: &mut Keys, after: KeyValue) {
+    fn apply_change(&mut self, keys: &mut Keys, after: KeyValue) {
         let before = match after.version {
             0 => keys.remove(&after.key),
             _ => keys.insert(after.key.clone(), after.clone()),
@@ -50,13 +50,13 @@ impl Model {
                 mod_revision: self.revision() + 1,
                 ..KeyValue::default()
             };
-            self.change(keys, tombstone);
+            self.apply_change(keys, tombstone);
         }
     }
 
     /// Applies writes to a copy, which becomes the next revision if they succeed and change something.
-    fn step(&mut self, write: impl FnOnce(&mut Model, &mut Keys) -> Result<(), Error>) -> Result<(), Error> {
-        let (mut keys, events) = (self.at(self.revision()).clone(), self.events.len());
+    fn apply_writes(&mut self, write: impl FnOnce(&mut Model, &mut Keys) -> Result<(), Error>) -> Result<(), Error> {
+        let (mut keys, events) = (self.keys_at(self.revision()).clone(), self.events.len());
         write(self, &mut keys).inspect_err(|_| self.events.truncate(events))?;
         if self.events.len() > events {
             self.states.push(keys);
@@ -66,7 +66,7 @@ impl Model {
 
     fn txn(&mut self, txn: &TxnRequest, keys: &mut Keys) -> Result<(), Error> {
         let holds = |compare: &Compare| {
-            let before = self.at(self.revision()).get(&compare.key);
+            let before = self.keys_at(self.revision()).get(&compare.key);
             before.map_or(0, |kv| kv.version) > compare.version.expect("a version")
         };
         let list = if txn.compare.iter().all(holds) {
@@ -89,9 +89,11 @@ impl Model {
                         value: put.value.clone(),
                         lease: put.lease,
                     };
-                    self.change(keys, after);
+                    self.apply_change(keys, after);
                 }
-                Operation::Delete(delete) => self.delete(keys, |kv| within(&kv.key, &delete.key, &delete.range_end)),
+                Operation::Delete(delete) => {
+                    self.delete(keys, |kv| is_in_range(&kv.key, &delete.key, &delete.range_end))
+                }
                 Operation::Txn(nested) => self.txn(nested, keys)?,
                 Operation::Range(_) => {}
             }
@@ -100,17 +102,17 @@ impl Model {
     }
 }
 
-fn key(rng: &mut Rng) -> Bytes {
+fn random_key(rng: &mut Rng) -> Bytes {
     (0..rng.usize(1..4)).map(|_| rng.u8(b'a'..b'd')).collect()
 }
 
-fn span(rng: &mut Rng) -> (Bytes, Bytes) {
-    let first = key(rng);
+fn random_span(rng: &mut Rng) -> (Bytes, Bytes) {
+    let first = random_key(rng);
     let end = match rng.u8(..4) {
         0 => Bytes::new(),
         1 => berth_etcd3::kv::prefix_end(&first),
         2 => Bytes::from_static(b"\0"),
-        _ => key(rng),
+        _ => random_key(rng),
     };
     (first, end)
 }
@@ -120,7 +122,7 @@ fn random_txn(rng: &mut Rng) -> TxnRequest {
         let operations = (0..rng.usize(..4)).map(|_| match rng.u8(..12) {
             0 => random_txn(rng).into(),
             1 => {
-                let (key, range_end) = span(rng);
+                let (key, range_end) = random_span(rng);
                 DeleteRangeRequest {
                     key,
                     range_end,
@@ -129,8 +131,8 @@ fn random_txn(rng: &mut Rng) -> TxnRequest {
                 .into()
             }
             _ => PutRequest {
-                key: key(rng),
-                value: key(rng),
+                key: random_key(rng),
+                value: random_key(rng),
                 lease: rng.i64(-8..3).max(0),
                 ..PutRequest::default()
             }
@@ -141,7 +143,7 @@ fn random_txn(rng: &mut Rng) -> TxnRequest {
     let compare = Compare {
         result: CompareResult::Greater as i32,
         target: CompareTarget::Version as i32,
-        key: key(rng),
+        key: random_key(rng),
         version: Some(rng.i64(..3).max(0)),
         ..Compare::default()
     };
@@ -152,7 +154,7 @@ fn random_txn(rng: &mut Rng) -> TxnRequest {
     }
 }
 
-fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
+fn apply_random_write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
     let lease = rng.i64(1..3);
     match rng.u8(..100) {
         0 => {
@@ -163,7 +165,7 @@ fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
         1..8 => assert_eq!(keyspace.grant(lease, 5).is_ok(), model.leases.insert(lease)),
         8..11 => {
             assert_eq!(keyspace.revoke(lease).is_ok(), model.leases.remove(&lease));
-            let revoked = model.step(|model, keys| {
+            let revoked = model.apply_writes(|model, keys| {
                 model.delete(keys, |kv| kv.lease == lease);
                 Ok(())
             });
@@ -172,7 +174,7 @@ fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
         _ => {
             let txn = random_txn(rng);
             if check_txn(&txn, 128).is_ok() {
-                let expected = model.step(|model, keys| model.txn(&txn, keys));
+                let expected = model.apply_writes(|model, keys| model.txn(&txn, keys));
                 assert_eq!(keyspace.txn(&txn).map(drop), expected);
             }
         }
@@ -180,8 +182,8 @@ fn write(rng: &mut Rng, keyspace: &mut Keyspace, model: &mut Model) {
     assert_eq!(keyspace.revision(), model.revision());
 }
 
-fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
-    let (key, range_end) = span(rng);
+fn check_random_read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
+    let (key, range_end) = random_span(rng);
     let by_age = rng.bool();
     let range = RangeRequest {
         revision: rng.i64((model.compacted - 1).max(1)..model.revision() + 2),
@@ -200,9 +202,9 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
     } else if range.revision < model.compacted {
         return assert_eq!(actual, Err(Error::Compacted));
     }
-    let keys = model.at(range.revision).values().cloned();
+    let keys = model.keys_at(range.revision).values().cloned();
     let mut kvs: Vec<KeyValue> = keys
-        .filter(|kv| within(&kv.key, &range.key, &range.range_end))
+        .filter(|kv| is_in_range(&kv.key, &range.key, &range.range_end))
         .collect();
     kvs.sort_by_key(|kv| if by_age { -kv.mod_revision } else { 0 });
     let count = i64::try_from(kvs.len()).expect("a small count");
@@ -211,15 +213,15 @@ fn read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
     assert_eq!(actual, Ok((count, more, kvs)), "{range:?}");
 }
 
-fn rebuilt(keyspace: &Keyspace) -> Keyspace {
+fn rebuild_keyspace(keyspace: &Keyspace) -> Keyspace {
     let mut builder =
-        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grants()).expect("valid revisions");
+        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grant_count()).expect("valid revisions");
     for (id, lease) in keyspace.leases() {
-        builder.lease(id, lease.ttl, Some(lease.serial)).expect("a lease");
+        builder.add_lease(id, lease.ttl, Some(lease.serial)).expect("a lease");
     }
     for version in keyspace.versions() {
         builder
-            .version(&version.message(), version.sub_revision())
+            .add_version(&version.to_key_value(), version.sub_revision())
             .expect("a version");
     }
     builder.finish()
@@ -240,10 +242,9 @@ fn check_next_batch(
             return false;
         }
     };
-    let expected = model
-        .events
-        .iter()
-        .filter(|(kv, _)| (*next..=batch.through).contains(&kv.mod_revision) && within(&kv.key, &spec.key, &spec.end));
+    let expected = model.events.iter().filter(|(kv, _)| {
+        (*next..=batch.through).contains(&kv.mod_revision) && is_in_range(&kv.key, &spec.key, &spec.end)
+    });
     assert_eq!(batch.changes.len(), expected.clone().count());
     for (change, (after, before)) in batch.changes.iter().zip(expected) {
         let event = change.event(true);
@@ -268,10 +269,10 @@ fn writes_historical_reads_watches_and_snapshots_match_the_model() {
         };
         let (mut watches, mut open) = (Watches::new(Arc::new(keyspace.clone())), Vec::new());
         for _ in 0..1_500 {
-            write(rng, &mut keyspace, &mut model);
-            read(rng, &keyspace, &model);
+            apply_random_write(rng, &mut keyspace, &mut model);
+            check_random_read(rng, &keyspace, &model);
             if rng.u8(..100) == 0 {
-                let again = rebuilt(&keyspace);
+                let again = rebuild_keyspace(&keyspace);
                 assert_eq!((again.digest(), again.bytes()), (keyspace.digest(), keyspace.bytes()));
                 keyspace = again;
             }
@@ -281,7 +282,7 @@ fn writes_historical_reads_watches_and_snapshots_match_the_model() {
             watches.advance(&Arc::new(keyspace.clone()), |()| {});
             open.retain_mut(|watch| rng.u8(..8) > 0 || check_next_batch(&mut watches, watch, &model));
             if open.len() < 8 {
-                let ((key, end), start) = (span(rng), rng.i64(model.compacted.max(1)..model.revision() + 5));
+                let ((key, end), start) = (random_span(rng), rng.i64(model.compacted.max(1)..model.revision() + 5));
                 let spec = WatchSpec {
                     key,
                     end,
@@ -303,7 +304,7 @@ fn put(keyspace: &mut Keyspace, key: String) {
         key: key.into(),
         ..PutRequest::default()
     };
-    keyspace.txn(&TxnRequest::only(put)).expect("a put");
+    keyspace.txn(&TxnRequest::with_single_operation(put)).expect("a put");
 }
 
 fn delete_all(keyspace: &mut Keyspace) {
@@ -312,7 +313,7 @@ fn delete_all(keyspace: &mut Keyspace) {
         range_end: "\0".into(),
         prev_kv: false,
     };
-    keyspace.txn(&TxnRequest::only(all)).expect("a delete");
+    keyspace.txn(&TxnRequest::with_single_operation(all)).expect("a delete");
 }
 
 #[test]
@@ -369,7 +370,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn take(&mut self, watches: &mut Watches<usize>, max_bytes: u64) {
+    fn read_batch(&mut self, watches: &mut Watches<usize>, max_bytes: u64) {
         let batch = watches.next_batch(self.slot, max_bytes).expect("no compaction");
         self.received
             .extend(batch.changes.iter().map(|change| change.version.mod_revision()));
@@ -414,13 +415,13 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
             fell_behind |= watches.backlog().0 > 1;
             for (number, reader) in readers.iter_mut().enumerate() {
                 if reader.is_due && rng.usize(..=number * number / 4) == 0 {
-                    reader.take(&mut watches, [1, 5_000, 1 << 20][rng.usize(..3)]);
+                    reader.read_batch(&mut watches, [1, 5_000, 1 << 20][rng.usize(..3)]);
                 }
             }
         }
         for mut reader in readers {
             while reader.is_due {
-                reader.take(&mut watches, 1 << 20);
+                reader.read_batch(&mut watches, 1 << 20);
             }
             let WatchSpec {
                 start,

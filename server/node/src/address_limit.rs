@@ -33,7 +33,7 @@ impl AddressLimit {
 
     /// Counts a connection; `None` if its address has too many.
     pub(crate) fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<AddressPermit> {
-        let address = network(address);
+        let address = client_network(address);
         let mut counts = self.counts();
         let count = counts.get(&address).copied().unwrap_or(0);
         if count >= self.max_per_address {
@@ -65,7 +65,7 @@ impl Drop for AddressPermit {
 }
 
 /// The key that connections are counted under: the IPv4 address, or the IPv6 /64 prefix.
-fn network(address: IpAddr) -> IpAddr {
+fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - IPV6_PREFIX_BITS))).into(),

@@ -37,7 +37,7 @@ const BASE_REQUEST_TIMEOUT_MS: Millis = 5_000;
 const MAX_INITIAL_MEMBERS: usize = 15;
 
 /// Converts the configured durations to ticks, using as few ticks per heartbeat as possible.
-pub(crate) fn limits(config: &NodeConfig) -> Limits {
+pub(crate) fn replica_limits(config: &NodeConfig) -> Limits {
     let millis = |time: Duration| Millis::try_from(time.as_millis()).unwrap_or(Millis::MAX);
     let heartbeat = millis(config.heartbeat).max(1);
     let heartbeat_ticks = heartbeat.div_ceil(MAX_TICK_MS);
@@ -131,7 +131,7 @@ fn validate_initial_cluster<'a>(
         name: config.name.clone(),
     })?;
     let advertised = &config.advertise_peer_urls;
-    if !advertised.is_empty() && sorted(advertised) != sorted(&own.peer_urls) {
+    if !advertised.is_empty() && sorted_urls(advertised) != sorted_urls(&own.peer_urls) {
         return Err(BootstrapError::UrlMismatch {
             name: config.name.clone(),
             listed: own.peer_urls.join(","),
@@ -207,7 +207,7 @@ fn is_peer_url(url: &str) -> bool {
     })
 }
 
-fn sorted(urls: &[String]) -> Vec<&str> {
+fn sorted_urls(urls: &[String]) -> Vec<&str> {
     let mut urls: Vec<&str> = urls.iter().map(|url| url.trim_end_matches('/')).collect();
     urls.sort_unstable();
     urls
@@ -215,7 +215,7 @@ fn sorted(urls: &[String]) -> Vec<&str> {
 
 /// Derives a member ID from the peer URLs and cluster token, so all initial members compute the same ID.
 pub(crate) fn member_id(peer_urls: &[String], token: &str) -> u64 {
-    let mut text = sorted(peer_urls).concat();
+    let mut text = sorted_urls(peer_urls).concat();
     text.push_str(token);
     hash_id(text.as_bytes())
 }

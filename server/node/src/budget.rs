@@ -20,7 +20,7 @@ mod response;
 mod tests;
 mod upload;
 
-pub(crate) use account::{Account, Charge, ConnectionClass};
+pub(crate) use account::{Account, ConnectionClass, MemoryGuard};
 pub(crate) use limit::memory_limit;
 pub(crate) use pin::StatePin;
 pub(crate) use pool::{Permit, Pool};
@@ -35,13 +35,13 @@ use std::time::Duration;
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Total memory for detached tasks, and the overhead charged per task.
-const DETACHED_BYTES: usize = 2 << 20;
-const TASK_BYTES: usize = 4 << 10;
+const DETACHED_TASK_POOL_BYTES: usize = 2 << 20;
+const TASK_OVERHEAD_BYTES: usize = 4 << 10;
 
 /// How the memory is divided, in bytes. The rest is for the allocator, snapshots, temporary copies and the
 /// program itself.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shares {
+pub(crate) struct MemoryShares {
     /// The keys of both APIs, with v3's history.
     pub(crate) keys: u64,
     /// The v2 event history.
@@ -62,11 +62,11 @@ pub(crate) struct Shares {
     pub(crate) max_response: usize,
 }
 
-impl Shares {
+impl MemoryShares {
     /// Raising the v3 quota also raises the keys' share of memory.
-    pub(crate) fn new(memory: u64, quota: u64) -> Shares {
+    pub(crate) fn new(memory: u64, quota: u64) -> MemoryShares {
         let part = |divisor: u64| usize::try_from(memory / divisor).unwrap_or(usize::MAX);
-        Shares {
+        MemoryShares {
             keys: quota.max(memory / 4).saturating_add(memory / 16),
             history: part(32),
             log: memory / 32,
@@ -82,7 +82,7 @@ impl Shares {
 
 #[derive(Debug)]
 pub(crate) struct Budget {
-    pub(crate) shares: Shares,
+    pub(crate) shares: MemoryShares,
     accounts: account::Accounts,
     /// Pool for large request bodies, charged incrementally as they arrive. Never waited on.
     arrived: Pool,
@@ -96,7 +96,7 @@ pub(crate) struct Budget {
     unsent: Mutex<response::UnsentResponses>,
     pins: Mutex<pin::Pins>,
     /// The allowance shared by all unauthenticated connections.
-    unauthenticated: account::Allowance,
+    unauthenticated: account::ConnectionQuota,
     next_id: AtomicU64,
     /// Whether authentication is enabled. The event loop updates this and the following fields.
     pub(crate) requires_login: AtomicBool,
@@ -106,7 +106,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(shares: Shares) -> Budget {
+    pub(crate) fn new(shares: MemoryShares) -> Budget {
         Budget {
             shares,
             accounts: account::Accounts::default(),
@@ -115,10 +115,10 @@ impl Budget {
             small_writes: Pool::new(shares.writes),
             large_writes: Pool::new(shares.writes),
             responses: Pool::new(shares.responses),
-            detached: Pool::new(DETACHED_BYTES),
+            detached: Pool::new(DETACHED_TASK_POOL_BYTES),
             unsent: Mutex::default(),
             pins: Mutex::default(),
-            unauthenticated: account::Allowance::new(&shares),
+            unauthenticated: account::ConnectionQuota::new(&shares),
             next_id: AtomicU64::new(0),
             requires_login: AtomicBool::new(false),
             history_bytes: AtomicUsize::new(0),
@@ -144,7 +144,7 @@ impl Budget {
         bytes: usize,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let permit = self.detached.take(TASK_BYTES + bytes).await;
+        let permit = self.detached.take(TASK_OVERHEAD_BYTES + bytes).await;
         let task = tokio::spawn(async move {
             let _permit = permit;
             work.await

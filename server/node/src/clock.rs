@@ -58,20 +58,20 @@ pub(crate) struct ClockOffsets {
 impl ClockOffsets {
     pub(crate) fn new(cluster_ms: u64, now: Millis) -> ClockOffsets {
         ClockOffsets {
-            cluster: signed(cluster_ms) - signed(now),
-            wall: wall_ms() - signed(now),
+            cluster: to_i64_saturating(cluster_ms) - to_i64_saturating(now),
+            wall: wall_ms() - to_i64_saturating(now),
         }
     }
 
     /// Offsets that make cluster time equal Unix time.
     #[cfg(test)]
-    pub(crate) fn common_headers() -> ClockOffsets {
+    pub(crate) fn zero() -> ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
     /// Records that cluster time is paused at `cluster_ms`.
     pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
-        let observed = signed(cluster_ms) - signed(now);
+        let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
         if (observed - self.cluster).abs() > WALL_SLACK_MS {
             self.cluster = observed;
         }
@@ -79,7 +79,7 @@ impl ClockOffsets {
 
     /// Adjusts the offset after a wall clock jump.
     pub(crate) fn sync_wall_clock(&mut self, now: Millis) {
-        let wall = wall_ms() - signed(now);
+        let wall = wall_ms() - to_i64_saturating(now);
         if (wall - self.wall).abs() > WALL_SLACK_MS {
             self.wall = wall;
         }
@@ -87,13 +87,13 @@ impl ClockOffsets {
 
     /// The estimated current cluster time, never earlier than that of `view`.
     pub(crate) fn cluster_now(&self, view: &View, now: Millis) -> u64 {
-        let estimate = u64::try_from(self.cluster + signed(now)).unwrap_or(0);
+        let estimate = u64::try_from(self.cluster + to_i64_saturating(now)).unwrap_or(0);
         estimate.max(view.cluster_ms())
     }
 
     /// Converts cluster time to Unix milliseconds.
     pub(crate) fn to_wall_ms(self, cluster_ms: u64) -> i64 {
-        signed(cluster_ms)
+        to_i64_saturating(cluster_ms)
             .saturating_sub(self.cluster)
             .saturating_add(self.wall)
     }
@@ -124,7 +124,7 @@ impl TimeObserver {
             return;
         }
         self.newest_ms = cluster_ms;
-        let observed = signed(cluster_ms) - signed(now);
+        let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
         let estimate = &mut self.offsets.cluster;
         if observed > *estimate + OFFSET_SLACK_MS {
             *estimate = observed;
@@ -147,7 +147,7 @@ fn millis(duration: Duration) -> Millis {
     Millis::try_from(duration.as_millis()).unwrap_or(Millis::MAX)
 }
 
-fn signed(millis: u64) -> i64 {
+fn to_i64_saturating(millis: u64) -> i64 {
     i64::try_from(millis).unwrap_or(i64::MAX)
 }
 

@@ -1,6 +1,6 @@
 //! Node configuration.
 
-use crate::budget::Shares;
+use crate::budget::MemoryShares;
 use crate::error::BootstrapError;
 use crate::tls::NodeTls;
 use berth_wire::prometheus::Page;
@@ -165,8 +165,8 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
-    pub(crate) fn shares(&self) -> Shares {
-        Shares::new(self.memory, self.v3.quota_bytes)
+    pub(crate) fn shares(&self) -> MemoryShares {
+        MemoryShares::new(self.memory, self.v3.quota_bytes)
     }
 }
 

@@ -145,7 +145,7 @@ impl Disk {
 
     /// Assigns the member a new random cluster ID and returns it. Blocks.
     pub(crate) fn leave_cluster(&self, origin: &MemberOrigin) -> Result<u64, DiskError> {
-        let cluster = files::random()?;
+        let cluster = files::random_nonzero_u64()?;
         let new_member = NewMember {
             identity: Some(Identity {
                 member: origin.identity.member,
@@ -279,7 +279,7 @@ fn lock(data_dir: &Path) -> Result<File, DiskError> {
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(DiskError::InUse {
-            holder: holder::of_file(&path).unwrap_or_else(|| "another process".to_owned()),
+            holder: holder::process_with_file_open(&path).unwrap_or_else(|| "another process".to_owned()),
             path: data_dir.to_path_buf(),
         }),
         Err(error) => Err(io_error(&path, "lock")(error.into())),

@@ -197,7 +197,7 @@ impl Effects {
                     index,
                     applied,
                     term,
-                } => self.hub.opened(watch, |receiver| WatchResponse::Open {
+                } => self.hub.confirm_open(watch, |receiver| WatchResponse::Open {
                     index,
                     applied,
                     term,
@@ -209,7 +209,7 @@ impl Effects {
                     oldest,
                     requested,
                     index,
-                } => self.hub.cleared(
+                } => self.hub.remove_watch(
                     watch,
                     WatchResponse::Cleared {
                         oldest,

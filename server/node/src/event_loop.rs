@@ -56,7 +56,7 @@ const MAX_BOOTSTRAP_ITERATIONS: usize = 64;
 
 /// A member is considered partitioned after this many election timeouts without a leader. An election
 /// finishes within two.
-const LEADERLESS_ELECTIONS: u64 = 2;
+const MAX_LEADERLESS_ELECTION_TIMEOUTS: u64 = 2;
 
 /// Parameters for starting the event loop thread.
 pub(crate) struct EventLoopConfig {
@@ -240,13 +240,13 @@ impl EventLoop {
             if index >= FIRST_INDEX {
                 return Ok(());
             }
-            self.bump(index, FIRST_INDEX);
+            self.advance_store_index(index, FIRST_INDEX);
         }
         Err(NodeError::NoLeader)
     }
 
     /// Advances the store index with no-op entries.
-    fn bump(&mut self, from: u64, to: u64) {
+    fn advance_store_index(&mut self, from: u64, to: u64) {
         for _ in from..to {
             let id = self.new_id();
             let command = Command::bump();
@@ -263,16 +263,16 @@ impl EventLoop {
                 self.step();
             }
             if self.written.is_none() {
-                if self.stage() == stage::STOPPING && self.is_drained(&mut batch) {
+                if self.shutdown_stage() == stage::STOPPING && self.is_drained(&mut batch) {
                     break;
                 }
                 self.wait(&mut batch);
             }
             self.collect_queued(&mut batch);
-            self.fill(&mut batch);
-            if self.stage() >= stage::CLOSING_WATCHES {
+            self.wait_to_fill_batch(&mut batch);
+            if self.shutdown_stage() >= stage::CLOSING_WATCHES {
                 self.effects.hub.shutdown();
-                self.effects.shared.v3.set_condition(ServingState::Stopped);
+                self.effects.shared.v3.set_serving_state(ServingState::Stopped);
                 // Dropping the pending writes tells their clients that the member is shutting down.
                 drop(self.pending_writes.take());
             }
@@ -294,7 +294,7 @@ impl EventLoop {
         tracing::debug!(status = ?replica.status(), "event loop stopped");
     }
 
-    fn stage(&self) -> u8 {
+    fn shutdown_stage(&self) -> u8 {
         self.effects.shared.stage.load(Ordering::Relaxed)
     }
 
@@ -345,7 +345,7 @@ impl EventLoop {
     }
 
     /// Waits briefly for more requests to join the batch when many clients are writing.
-    fn fill(&mut self, batch: &mut Batch) {
+    fn wait_to_fill_batch(&mut self, batch: &mut Batch) {
         if batch.requests == 0 {
             return;
         }
@@ -394,7 +394,7 @@ impl EventLoop {
         batch.requests += 1;
         let now = self.clock.now();
         let must_wait =
-            !self.has_leader && self.stage() == stage::SERVING && matches!(request, Request::Propose { .. });
+            !self.has_leader && self.shutdown_stage() == stage::SERVING && matches!(request, Request::Propose { .. });
         let request = if must_wait {
             self.pending_writes.add(request, now)
         } else {
@@ -442,11 +442,11 @@ impl EventLoop {
     }
 
     /// The member state reported to open v3 streams.
-    fn condition(&self, now: Millis) -> ServingState {
+    fn serving_state(&self, now: Millis) -> ServingState {
         let cluster = self.effects.peers.cluster();
-        let timed_out =
-            now.saturating_sub(cluster.leader_changed_at()) > LEADERLESS_ELECTIONS * cluster.timeouts.election_ms;
-        if self.stage() > stage::SERVING || !cluster.serves_clients() || self.effects.is_removed {
+        let timed_out = now.saturating_sub(cluster.leader_changed_at())
+            > MAX_LEADERLESS_ELECTION_TIMEOUTS * cluster.timeouts.election_ms;
+        if self.shutdown_stage() > stage::SERVING || !cluster.serves_clients() || self.effects.is_removed {
             ServingState::Stopped
         } else if self.replica.status().leader == 0 && timed_out {
             ServingState::Leaderless
@@ -474,7 +474,7 @@ impl EventLoop {
                 self.effects.hub.close_all();
             }
             self.effects.hub.send_progress(self.replica.store().index(), now);
-            self.effects.shared.v3.set_condition(self.condition(now));
+            self.effects.shared.v3.set_serving_state(self.serving_state(now));
             self.maintain_membership(now);
         }
         if self.has_leader {

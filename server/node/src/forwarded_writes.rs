@@ -9,7 +9,7 @@ use berth_replica::{Input, Message, Millis, Role, Status};
 use std::collections::VecDeque;
 
 /// Maximum buffered proposals. Further ones are dropped, and their clients time out.
-const MAX_BUFFERED: usize = 1_024;
+const MAX_BUFFERED_PROPOSALS: usize = 1_024;
 /// Maximum bytes of buffered proposals. A single proposal may exceed it.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
 /// A leadership transfer is abandoned after this long.
@@ -35,9 +35,9 @@ impl ForwardedWrites {
 
     /// Buffers a forwarded proposal.
     pub(crate) fn add(&mut self, forward: Message, now: Millis) {
-        let bytes: usize = self.buffered.iter().map(|(_, buffered)| size(buffered)).sum();
-        let fits = self.buffered.is_empty() || bytes + size(&forward) <= MAX_BUFFERED_BYTES;
-        if self.buffered.len() < MAX_BUFFERED && fits {
+        let bytes: usize = self.buffered.iter().map(|(_, buffered)| payload_bytes(buffered)).sum();
+        let fits = self.buffered.is_empty() || bytes + payload_bytes(&forward) <= MAX_BUFFERED_BYTES;
+        if self.buffered.len() < MAX_BUFFERED_PROPOSALS && fits {
             self.buffered.push_back((now + self.timeout, forward));
         } else {
             tracing::debug!(from = forward.from, "a forwarded write was dropped");
@@ -86,16 +86,16 @@ impl ForwardedWrites {
 }
 
 /// The total size of a message's entry payloads.
-fn size(message: &Message) -> usize {
+fn payload_bytes(message: &Message) -> usize {
     message.entries.iter().map(|entry| entry.data.len()).sum()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ForwardedWrites, MAX_BUFFERED, MAX_BUFFERED_BYTES};
+    use super::{ForwardedWrites, MAX_BUFFERED_BYTES, MAX_BUFFERED_PROPOSALS};
     use berth_replica::{Entry, Message};
 
-    fn forward(bytes: usize) -> Message {
+    fn forwarded_proposal(bytes: usize) -> Message {
         let data = vec![0; bytes].into();
         let entries = vec![Entry {
             data,
@@ -110,13 +110,13 @@ mod tests {
     #[test]
     fn buffer_is_limited_by_count_and_bytes() {
         let mut forwarded_writes = ForwardedWrites::new(1);
-        (0..2 * MAX_BUFFERED).for_each(|_| forwarded_writes.add(forward(1), 0));
-        assert_eq!(forwarded_writes.buffered.len(), MAX_BUFFERED);
+        (0..2 * MAX_BUFFERED_PROPOSALS).for_each(|_| forwarded_writes.add(forwarded_proposal(1), 0));
+        assert_eq!(forwarded_writes.buffered.len(), MAX_BUFFERED_PROPOSALS);
         let mut forwarded_writes = ForwardedWrites::new(1);
-        (0..20).for_each(|_| forwarded_writes.add(forward(MAX_BUFFERED_BYTES / 8), 0));
+        (0..20).for_each(|_| forwarded_writes.add(forwarded_proposal(MAX_BUFFERED_BYTES / 8), 0));
         assert_eq!(forwarded_writes.buffered.len(), 8);
         let mut forwarded_writes = ForwardedWrites::new(1);
-        forwarded_writes.add(forward(2 * MAX_BUFFERED_BYTES), 0);
+        forwarded_writes.add(forwarded_proposal(2 * MAX_BUFFERED_BYTES), 0);
         assert_eq!(forwarded_writes.buffered.len(), 1, "a single proposal always fits");
     }
 }

@@ -83,7 +83,7 @@ impl Handle {
     }
 
     /// Fails if this member must not serve its data to clients.
-    pub(crate) fn admit(&self) -> Result<(), AdmissionError> {
+    pub(crate) fn check_serves_clients(&self) -> Result<(), AdmissionError> {
         if self.cluster.serves_clients() {
             Ok(())
         } else {
@@ -128,15 +128,18 @@ impl Handle {
         if self.shared.published.load().status.can_read_locally() {
             return Ok(Ok(()));
         }
-        Ok(self.confirm(None).await?.map(drop))
+        Ok(self.request_quorum_read(None).await?.map(drop))
     }
 
     /// A quorum read in which the leader also renews a v3 lease or reports its remaining milliseconds.
     pub(crate) async fn lease_read(&self, query: LeaseQuery) -> Result<Result<Millis, ReplyError>, AdmissionError> {
-        self.confirm(Some(query)).await
+        self.request_quorum_read(Some(query)).await
     }
 
-    async fn confirm(&self, query: Option<LeaseQuery>) -> Result<Result<Millis, ReplyError>, AdmissionError> {
+    async fn request_quorum_read(
+        &self,
+        query: Option<LeaseQuery>,
+    ) -> Result<Result<Millis, ReplyError>, AdmissionError> {
         let (reply_tx, confirmed) = oneshot::channel();
         self.enqueue(Request::QuorumRead { query, reply_tx }).await?;
         confirmed.await.map_err(|_| AdmissionError::Stopped)

@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 const TCP_LISTEN: &str = "0A";
 
 /// The process that listens at an address, as `process 123 (berth)`.
-pub(crate) fn of_address(address: SocketAddr) -> Option<String> {
+pub(crate) fn process_listening_on(address: SocketAddr) -> Option<String> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
     let mut lines = tables.iter().flat_map(|table| table.lines().skip(1));
     let socket = lines.find_map(|line| conflicting_socket(line, address))?;
     let name = format!("socket:[{socket}]");
-    process(None, |open| open.as_os_str() == name.as_str())
+    find_process(None, |open| open.as_os_str() == name.as_str())
 }
 
 /// Another process that has a file open.
-pub(crate) fn of_file(path: &Path) -> Option<String> {
+pub(crate) fn process_with_file_open(path: &Path) -> Option<String> {
     let path = fs::canonicalize(path).ok()?;
-    process(Some(std::process::id()), |open| open == path)
+    find_process(Some(std::process::id()), |open| open == path)
 }
 
 /// The socket inode of a `/proc/net/tcp` line, if it is a listener that conflicts with `address`.
@@ -47,7 +47,7 @@ fn proc_net_hex(address: IpAddr) -> String {
 }
 
 /// The first process, other than `exclude_pid`, with a matching open file.
-fn process(exclude_pid: Option<u32>, is_match: impl Fn(&Path) -> bool) -> Option<String> {
+fn find_process(exclude_pid: Option<u32>, is_match: impl Fn(&Path) -> bool) -> Option<String> {
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
     let has_match = |process: &PathBuf| {
         let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
@@ -70,7 +70,7 @@ fn process(exclude_pid: Option<u32>, is_match: impl Fn(&Path) -> bool) -> Option
 
 #[cfg(test)]
 mod tests {
-    use super::{of_address, of_file};
+    use super::{process_listening_on, process_with_file_open};
     use std::net::TcpListener;
 
     #[test]
@@ -80,12 +80,16 @@ mod tests {
             let listener = TcpListener::bind(bind_address).expect("a port");
             let mut address = listener.local_addr().expect("bound");
             address.set_ip([127, 0, 0, 1].into());
-            let found = of_address(address).expect("this process");
+            let found = process_listening_on(address).expect("this process");
             assert!(found.starts_with(&own), "{found}");
             drop(listener);
-            assert_eq!(of_address(address), None);
+            assert_eq!(process_listening_on(address), None);
         }
         let file = tempfile::NamedTempFile::new().expect("a file");
-        assert_eq!(of_file(file.path()), None, "the current process is excluded");
+        assert_eq!(
+            process_with_file_open(file.path()),
+            None,
+            "the current process is excluded"
+        );
     }
 }

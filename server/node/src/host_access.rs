@@ -30,14 +30,14 @@ impl HostAccess {
             .is_ok_and(|key| self.shared.published.load().view.contains(&key))
     }
 
-    pub(crate) async fn removed(&self, host: &str) {
+    pub(crate) async fn wait_until_removed(&self, host: &str) {
         while !self.is_removed(host) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// Resolves when credentials are revoked after this call.
-    pub(crate) fn revoked(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn wait_for_revocation(&self) -> impl Future<Output = ()> + use<> {
         let mut keys = self.keys.clone();
         let before = keys.borrow().revocations;
         async move {
@@ -50,7 +50,7 @@ impl HostAccess {
     /// Closes host connections after each revocation, ending watches opened with a revoked key.
     pub(crate) async fn close_revoked_clients(self) {
         loop {
-            self.revoked().await;
+            self.wait_for_revocation().await;
             self.shared.budget.close_hosts();
         }
     }

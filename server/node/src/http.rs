@@ -9,7 +9,7 @@ mod replayed;
 pub(crate) mod socket;
 pub(crate) mod timeouts;
 
-pub(crate) use replayed::Replayed;
+pub(crate) use replayed::PrefixedStream;
 
 /// The start of the HTTP/2 connection preface.
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\n";

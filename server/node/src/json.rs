@@ -6,7 +6,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 pub(crate) const MAX_ESCAPE_BYTES: usize = 6;
 
 /// Writes a quoted string. Each invalid UTF-8 byte becomes U+FFFD.
-pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn write_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     match str::from_utf8(bytes) {
         Ok(text) => write_escaped(out, text.as_bytes()),
@@ -15,17 +15,17 @@ pub(crate) fn text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// An upper bound for the length of [`text`].
-pub(crate) fn text_len(bytes: &[u8]) -> usize {
+/// An upper bound for the length of [`write_string`].
+pub(crate) fn max_string_len(bytes: &[u8]) -> usize {
     let extra = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
         0..0x20 | b'<' | b'>' | b'&' | 0xe2 => MAX_ESCAPE_BYTES - 1,
         _ => 0,
     };
-    let (blocks, rest) = bytes.as_chunks::<BLOCK>();
+    let (blocks, rest) = bytes.as_chunks::<SIMD_BLOCK_BYTES>();
     let escapes: usize = blocks
         .iter()
-        .filter(|block| !is_plain(block))
+        .filter(|block| !needs_no_escaping(block))
         .flatten()
         .chain(rest)
         .map(extra)
@@ -44,13 +44,13 @@ fn write_lossy(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Bytes scanned per SIMD block.
-const BLOCK: usize = 16;
+const SIMD_BLOCK_BYTES: usize = 16;
 
 /// Whether no byte in the block needs escaping. Branch-free so that it vectorizes, and without iterators,
 /// which would dominate large responses in debug builds.
-fn is_plain(block: &[u8; BLOCK]) -> bool {
+fn needs_no_escaping(block: &[u8; SIMD_BLOCK_BYTES]) -> bool {
     let (mut any, mut at) = (false, 0);
-    while at < BLOCK {
+    while at < SIMD_BLOCK_BYTES {
         let byte = block[at];
         any |= (byte < 0x20)
             | (byte == b'"')
@@ -69,8 +69,8 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
     let mut start = 0;
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
-        if at.is_multiple_of(BLOCK) && bytes[at..].first_chunk().is_some_and(is_plain) {
-            at += BLOCK;
+        if at.is_multiple_of(SIMD_BLOCK_BYTES) && bytes[at..].first_chunk().is_some_and(needs_no_escaping) {
+            at += SIMD_BLOCK_BYTES;
             continue;
         }
         let (length, short) = match byte {
@@ -106,7 +106,7 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes an unsigned integer.
-pub(crate) fn number(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn write_u64(out: &mut Vec<u8>, mut number: u64) {
     let mut digits = [0; 20];
     let mut at = digits.len();
     loop {
@@ -121,16 +121,16 @@ pub(crate) fn number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Writes a signed integer.
-pub(crate) fn signed(out: &mut Vec<u8>, value: i64) {
+pub(crate) fn write_i64(out: &mut Vec<u8>, value: i64) {
     if value < 0 {
         out.push(b'-');
     }
-    number(out, value.unsigned_abs());
+    write_u64(out, value.unsigned_abs());
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{number, signed, text};
+    use super::{write_i64, write_string, write_u64};
 
     #[test]
     fn string_escaping_matches_go() {
@@ -147,7 +147,7 @@ mod tests {
             ("\u{1f600}/".as_bytes(), "\"\u{1f600}/\""),
         ] {
             let mut out = Vec::new();
-            text(&mut out, raw);
+            write_string(&mut out, raw);
             assert_eq!(String::from_utf8(out).unwrap(), expected);
         }
     }
@@ -156,7 +156,7 @@ mod tests {
     fn an_escape_is_found_anywhere_in_a_long_text() {
         let written = |text: &str| {
             let mut out = Vec::new();
-            super::text(&mut out, text.as_bytes());
+            super::write_string(&mut out, text.as_bytes());
             String::from_utf8(out).unwrap()
         };
         for letter in ('\0'..='\u{80}').chain(['\u{2027}', '\u{2028}', '\u{2029}']) {
@@ -176,11 +176,11 @@ mod tests {
     fn numbers_are_decimal() {
         let mut out = Vec::new();
         for value in [0, 9, 10, 1_234_567, u64::MAX] {
-            number(&mut out, value);
+            write_u64(&mut out, value);
             out.push(b' ');
         }
         for value in [0, -1, i64::MIN] {
-            signed(&mut out, value);
+            write_i64(&mut out, value);
             out.push(b' ');
         }
         let expected = "0 9 10 1234567 18446744073709551615 0 -1 -9223372036854775808 ";

@@ -15,17 +15,17 @@ const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
 /// Estimated length of [`get_response`].
 pub(crate) fn get_response_len(node: &NodeView) -> usize {
-    fn sum(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
+    fn subtree_len(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
         let own = node_len(&node.key, node.value.as_deref(), len);
-        own + node.nodes.iter().map(|child| sum(child, len)).sum::<usize>()
+        own + node.nodes.iter().map(|child| subtree_len(child, len)).sum::<usize>()
     }
-    estimate(|len| sum(node, len))
+    estimate_json_len(|len| subtree_len(node, len))
 }
 
 /// Estimated length of [`event`] or [`transaction`].
 pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
     let nodes = || events.iter().flat_map(|event| event.prev.iter().chain([&event.node]));
-    estimate(|len| {
+    estimate_json_len(|len| {
         nodes()
             .map(|node| node_len(&node.key, node.value.as_deref(), len))
             .sum()
@@ -36,12 +36,12 @@ fn node_len(key: &Key, value: Option<&[u8]>, len: fn(&[u8]) -> usize) -> usize {
     BASE_CAPACITY / 2 + len(key.as_bytes()) + value.map_or(0, len)
 }
 
-fn estimate(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
+fn estimate_json_len(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
     let rough = sum(|text| text.len() * json::MAX_ESCAPE_BYTES);
     if rough <= MAX_ROUGH_ESTIMATE_BYTES {
         rough
     } else {
-        sum(json::text_len)
+        sum(json::max_string_len)
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn progress(index: u64) -> Vec<u8> {
     let mut out = Vec::new();
     write_action(&mut out, "progress");
     out.extend_from_slice(br#","node":{"modifiedIndex":"#);
-    json::number(&mut out, index);
+    json::write_u64(&mut out, index);
     out.extend_from_slice(b"}}\n");
     out
 }
@@ -95,7 +95,7 @@ pub(crate) fn progress(index: u64) -> Vec<u8> {
 /// Renders a transaction response: the index of its last write and one event per write, with a trailing newline.
 pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets) -> Vec<u8> {
     let mut out = br#"{"index":"#.to_vec();
-    json::number(&mut out, index);
+    json::write_u64(&mut out, index);
     out.extend_from_slice(br#","events":["#);
     for (at, next) in events.iter().enumerate() {
         if at > 0 {
@@ -122,7 +122,7 @@ pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u6
         expiration: node.deadline.map(|deadline| times.to_wall_ms(deadline)),
         ttl: node.ttl(cluster_now),
     };
-    RenderedNode::of(node, lifetime(node)).write(&mut out, &lifetime);
+    RenderedNode::from_node(node, lifetime(node)).write(&mut out, &lifetime);
     out.extend_from_slice(b"}\n");
     out
 }
@@ -139,19 +139,19 @@ pub(crate) fn action_only(action: Action) -> Vec<u8> {
 pub(crate) fn error(error: &StoreError) -> Vec<u8> {
     let mut out = Vec::with_capacity(BASE_CAPACITY);
     out.extend_from_slice(br#"{"errorCode":"#);
-    json::number(&mut out, u64::from(error.code));
+    json::write_u64(&mut out, u64::from(error.code));
     out.extend_from_slice(br#","message":"#);
-    json::text(&mut out, error.message().as_bytes());
+    json::write_string(&mut out, error.message().as_bytes());
     if !error.cause.is_empty() {
         out.extend_from_slice(br#","cause":"#);
         // Invalid UTF-8 was already replaced by U+FFFD. Turn it back into an invalid byte so that it is
         // escaped as in etcd.
         let parts = error.cause.split(char::REPLACEMENT_CHARACTER);
         let cause = parts.map(str::as_bytes).collect::<Vec<_>>().join(&u8::MAX);
-        json::text(&mut out, &cause);
+        json::write_string(&mut out, &cause);
     }
     out.extend_from_slice(br#","index":"#);
-    json::number(&mut out, error.index);
+    json::write_u64(&mut out, error.index);
     out.extend_from_slice(b"}\n");
     out
 }
@@ -186,7 +186,7 @@ struct RenderedNode<'a> {
 }
 
 impl<'a> RenderedNode<'a> {
-    fn of(node: &'a NodeView, lifetime: Expiry) -> RenderedNode<'a> {
+    fn from_node(node: &'a NodeView, lifetime: Expiry) -> RenderedNode<'a> {
         RenderedNode {
             key: &node.key,
             value: node.value.as_deref(),
@@ -210,11 +210,11 @@ impl<'a> RenderedNode<'a> {
         };
         if !self.key.is_root() {
             name(out, "key");
-            json::text(out, self.key.as_bytes());
+            json::write_string(out, self.key.as_bytes());
         }
         if let Some(value) = self.value {
             name(out, "value");
-            json::text(out, value);
+            json::write_string(out, value);
         }
         if self.dir {
             name(out, "dir");
@@ -223,25 +223,25 @@ impl<'a> RenderedNode<'a> {
         if let Some(wall_ms) = self.expiration {
             name(out, "expiration");
             let text = datetime_from_ms(wall_ms).format(&Rfc3339).unwrap_or_default();
-            json::text(out, text.as_bytes());
+            json::write_string(out, text.as_bytes());
         }
         if let Some(ttl) = self.ttl {
             name(out, "ttl");
-            json::signed(out, ttl);
+            json::write_i64(out, ttl);
         }
         if !self.nodes.is_empty() {
             name(out, "nodes");
             let mut separator = b'[';
             for node in self.nodes {
                 out.push(std::mem::replace(&mut separator, b','));
-                RenderedNode::of(node, lifetime(node)).write(out, lifetime);
+                RenderedNode::from_node(node, lifetime(node)).write(out, lifetime);
             }
             out.push(b']');
         }
         for (field, number) in [("modifiedIndex", self.modified), ("createdIndex", self.created)] {
             if number != 0 {
                 name(out, field);
-                json::number(out, number);
+                json::write_u64(out, number);
             }
         }
         out.push(b'}');

@@ -55,8 +55,8 @@ pub use config::{
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
-pub use http::host_whitelist::{HostWhitelist, MISDIRECTED};
+pub use http::host_whitelist::{HOST_NOT_ALLOWED_MESSAGE, HostWhitelist};
 pub use node::Node;
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
 pub use tls::{ClientTlsSettings, NamedFile, NodeTls, TlsError, TlsProtocol, TlsSettings};
-pub use version::COMPATIBLE as ETCD_VERSION;
+pub use version::COMPATIBLE_ETCD_VERSION as ETCD_VERSION;

@@ -47,7 +47,7 @@ fn listen_error(flag: &str, address: SocketAddr, source: io::Error) -> NodeError
     let is_taken = source.kind() == io::ErrorKind::AddrInUse;
     NodeError::Listen {
         flag: flag.to_owned(),
-        holder: is_taken.then(|| holder::of_address(address)).flatten(),
+        holder: is_taken.then(|| holder::process_listening_on(address)).flatten(),
         address,
         source,
     }
@@ -62,7 +62,7 @@ pub(crate) struct BoundListener {
 
 impl BoundListener {
     /// The socket, and whether it serves TLS.
-    pub(crate) fn parts(self) -> (TcpListener, bool) {
+    pub(crate) fn into_parts(self) -> (TcpListener, bool) {
         (self.listener, self.secure)
     }
 

@@ -90,7 +90,7 @@ impl Node {
         let is_restart = Disk::has_member(&config.data_dir);
         let RunningEventLoop { handle, stopped } = event_loop::start(EventLoopConfig {
             data_dir: config.data_dir.clone(),
-            limits: bootstrap::limits(&config),
+            limits: bootstrap::replica_limits(&config),
             clients: config.clients,
             clock,
             new_member,

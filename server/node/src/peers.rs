@@ -37,7 +37,7 @@ use crate::requests::Request;
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
 use berth_replica::{Input, Member, Membership, Message, MessageType};
-use claim::Claim;
+use claim::ForeignClusterClaim;
 use frame::{Hello, MemberAttributes, RejectReason, StreamKind, VERSIONS};
 use inbound::InboundConnections;
 use log_space::AtomicLogSpace;
@@ -50,10 +50,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Per-peer queue capacity for small control messages; overflow is dropped. A leader sends a few per heartbeat.
-const CONTROL_QUEUE: usize = 1_024;
+const CONTROL_QUEUE_CAPACITY: usize = 1_024;
 /// Per-peer queue capacity for appends and forwarded writes. Overflow is dropped, and Raft resends from the
 /// peer's match index.
-const BULK_QUEUE: usize = 512;
+const BULK_QUEUE_CAPACITY: usize = 512;
 /// Limit on entry bytes queued per peer. Further entries are dropped until the peer catches up.
 const MAX_BULK_BYTES: usize = 16 << 20;
 /// Maximum concurrent outgoing snapshots. Each pins its state in memory and uses all available bandwidth.
@@ -114,7 +114,7 @@ pub(crate) struct Cluster {
     has_leader: AtomicBool,
     /// Monotonic time of the last leader change.
     leader_changed_at: AtomicU64,
-    claim: Claim,
+    claim: ForeignClusterClaim,
     appends_sent: AtomicU64,
     appends_received: AtomicU64,
 }
@@ -155,7 +155,7 @@ impl Cluster {
             log_space: AtomicLogSpace::default(),
             has_leader: AtomicBool::new(false),
             leader_changed_at: AtomicU64::new(0),
-            claim: Claim::new(claim_marker),
+            claim: ForeignClusterClaim::new(claim_marker),
             appends_sent: AtomicU64::new(0),
             appends_received: AtomicU64::new(0),
         }
@@ -313,7 +313,7 @@ impl Cluster {
     }
 
     /// A member whose self-reported attributes are not in the replicated state yet. Called only on the leader.
-    pub(crate) fn unpublished(&self) -> Option<Member> {
+    pub(crate) fn member_with_unpublished_attributes(&self) -> Option<Member> {
         let membership = self.membership.load();
         let handshakes = locked(&self.handshakes);
         let reported = handshakes.values().map(|handshakes| &handshakes.member);
@@ -411,7 +411,7 @@ impl Cluster {
     }
 
     /// Append messages sent and received.
-    pub(crate) fn appends(&self) -> (u64, u64) {
+    pub(crate) fn append_counts(&self) -> (u64, u64) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (read(&self.appends_sent), read(&self.appends_received))
     }
@@ -425,7 +425,7 @@ impl Cluster {
             to,
             birth: self.data_dir_id,
             stream,
-            about: MemberAttributes::of(&self.local_member),
+            about: MemberAttributes::from_member(&self.local_member),
             led: self.has_leader.load(Ordering::Relaxed),
         }
     }
@@ -465,7 +465,7 @@ impl Cluster {
             handshakes.retain(|other, _| self.is_member(*other));
         }
         if handshakes.len() < MAX_HANDSHAKES || handshakes.contains_key(&id) {
-            let member = attributes.member(id);
+            let member = attributes.into_member(id);
             handshakes.insert(id, PeerHandshake { member, version });
         }
         Ok(())
@@ -558,8 +558,8 @@ impl Peers {
 
     fn connect(&mut self, id: u64) {
         let link = Arc::new(Link::new(id));
-        let (control, control_outlet) = outbox::new(CONTROL_QUEUE);
-        let (bulk, bulk_outlet) = outbox::new(BULK_QUEUE);
+        let (control, control_outlet) = outbox::new(CONTROL_QUEUE_CAPACITY);
+        let (bulk, bulk_outlet) = outbox::new(BULK_QUEUE_CAPACITY);
         for (stream, outlet) in [(StreamKind::Control, control_outlet), (StreamKind::Bulk, bulk_outlet)] {
             let sender = sender::run(Arc::clone(&self.cluster), Arc::clone(&link), stream, outlet);
             self.runtime.spawn(sender);
@@ -591,7 +591,8 @@ impl Peers {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let waiting = link.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = waiting == 0 || waiting + bytes <= MAX_BULK_BYTES;
-        let sent = fits && link.up(stream).load(Ordering::Relaxed) && outbox.send(message, bytes, link).is_ok();
+        let sent =
+            fits && link.connected_flag(stream).load(Ordering::Relaxed) && outbox.send(message, bytes, link).is_ok();
         if !sent {
             link.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             link.record_drop();

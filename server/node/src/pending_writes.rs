@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 const MAX_PENDING_BYTES: usize = 64 << 20;
 
 /// Maximum buffered writes. Further ones go to the replica, which rejects them while there is no leader.
-const MAX_PENDING: usize = 4_096;
+const MAX_PENDING_WRITES: usize = 4_096;
 
 pub(crate) struct PendingWrites {
     waiting: VecDeque<(Millis, Request)>,
@@ -31,7 +31,7 @@ impl PendingWrites {
     pub(crate) fn add(&mut self, request: Request, now: Millis) -> Option<Request> {
         let bytes = request.value_bytes();
         let fits = self.waiting.is_empty() || self.bytes + bytes <= MAX_PENDING_BYTES;
-        if self.waiting.len() >= MAX_PENDING || !fits {
+        if self.waiting.len() >= MAX_PENDING_WRITES || !fits {
             return Some(request);
         }
         self.bytes += bytes;

@@ -115,7 +115,7 @@ impl Proxy {
         // Nothing is sent on this channel; it only signals that all senders were dropped.
         let (alive_sender, alive) = mpsc::channel(1);
         let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        for (listener, secure) in listeners.into_iter().map(BoundListener::parts) {
+        for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
             tokio::spawn(accept_loop(
                 listener,
                 tls.clone().filter(|_| secure),
@@ -126,7 +126,10 @@ impl Proxy {
             ));
         }
         let tracking = tokio::spawn(async move {
-            tokio::join!(members::track(Arc::clone(&members)), health::monitor(members));
+            tokio::join!(
+                members::refresh_periodically(Arc::clone(&members)),
+                health::monitor(members)
+            );
         });
         Ok(Proxy {
             addrs,

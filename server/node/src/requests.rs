@@ -189,7 +189,7 @@ impl Shared {
     }
 
     /// Watches dropped by clients since the event loop last checked.
-    pub(crate) fn closed(&self) -> MutexGuard<'_, Vec<WatchId>> {
+    pub(crate) fn closed_watches(&self) -> MutexGuard<'_, Vec<WatchId>> {
         self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -239,7 +239,7 @@ impl AsRef<[u8]> for EventText {
 
 impl RenderedEvent {
     /// The event as JSON, with a trailing newline.
-    pub(crate) fn text(&self) -> Bytes {
+    pub(crate) fn to_json(&self) -> Bytes {
         let text = self.text.get_or_init(|| {
             let text = keys_render::event(&self.event, self.times);
             let share = self.backlog.add_event(text.len());
@@ -261,7 +261,7 @@ impl RenderedEvent {
 
     /// The approximate fan-out. Uses the previous event's count too, because the first watcher may read this
     /// before the last is notified.
-    pub(crate) fn receivers(&self) -> u32 {
+    pub(crate) fn watcher_count(&self) -> u32 {
         self.receivers.load(Ordering::Relaxed).max(self.previous_receivers)
     }
 }
@@ -288,6 +288,6 @@ pub(crate) struct WatchReceiver {
 impl Drop for WatchReceiver {
     fn drop(&mut self) {
         // No wakeup is needed: the event loop checks this list on every iteration, at least once per tick.
-        self.shared.closed().push(self.id);
+        self.shared.closed_watches().push(self.id);
     }
 }

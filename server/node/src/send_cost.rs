@@ -26,7 +26,7 @@ impl SendCost {
     /// Cap on a sample, because a write blocked by a slow reader is not representative.
     const MAX_SAMPLE_NANOS: u64 = 100_000;
     /// Each sample contributes 1/N to the moving average.
-    const WEIGHT: u64 = 64;
+    const SMOOTHING_DIVISOR: u64 = 64;
 
     /// Records the duration of one write.
     pub(crate) fn record(&self, took: Duration) {
@@ -35,7 +35,7 @@ impl SendCost {
             .min(SendCost::MAX_SAMPLE_NANOS);
         // This update is racy, but losing an occasional sample is harmless.
         let before = self.0.load(Ordering::Relaxed);
-        let average = before - before / SendCost::WEIGHT + nanos / SendCost::WEIGHT;
+        let average = before - before / SendCost::SMOOTHING_DIVISOR + nanos / SendCost::SMOOTHING_DIVISOR;
         self.0.store(average, Ordering::Relaxed);
     }
 

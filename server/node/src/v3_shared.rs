@@ -2,7 +2,7 @@
 
 mod counts;
 
-pub(crate) use counts::{CODES, CallCounts, Counts};
+pub(crate) use counts::{CallCounts, Counts, GRPC_CODE_NAMES};
 
 use berth_mvcc::{EventEncoder, Keyspace, Watches};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -102,7 +102,7 @@ impl V3Shared {
         self.quota.store(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_condition(&self, condition: ServingState) {
+    pub(crate) fn set_serving_state(&self, condition: ServingState) {
         self.condition
             .send_if_modified(|current| std::mem::replace(current, condition) != condition);
     }

@@ -4,14 +4,14 @@ use berth_wire::etcd::Version;
 
 /// The etcd release whose APIs are implemented. Clients use it for feature detection; Kubernetes requests
 /// watch progress starting with this version.
-pub const COMPATIBLE: &str = "3.5.13";
-pub(crate) const COMPATIBLE_CLUSTER: &str = "3.5.0";
+pub const COMPATIBLE_ETCD_VERSION: &str = "3.5.13";
+pub(crate) const COMPATIBLE_ETCD_CLUSTER_VERSION: &str = "3.5.0";
 
 /// The JSON body of `/version`.
-pub(crate) fn document() -> String {
+pub(crate) fn version_json() -> String {
     let version = Version {
-        etcdserver: COMPATIBLE.to_owned(),
-        etcdcluster: COMPATIBLE_CLUSTER.to_owned(),
+        etcdserver: COMPATIBLE_ETCD_VERSION.to_owned(),
+        etcdcluster: COMPATIBLE_ETCD_CLUSTER_VERSION.to_owned(),
     };
     serde_json::to_string(&version).unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Events buffered per streaming watch (etcd buffers 100), enough for a burst from a full request queue.
 /// Overflow ends the stream, and the client resumes from its last index.
-const STREAM_BUFFER: usize = MAX_REQUESTS;
+const STREAM_BUFFER_EVENTS: usize = MAX_REQUESTS;
 
 /// While the slow-reader backlog is full, a stream with this many queued events is closed. An active reader
 /// is rarely this far behind.
@@ -74,9 +74,9 @@ impl WatchHub {
         let replays_history = request.since.is_some_and(|since| since > 0);
         let capacity = match (request.stream, replays_history) {
             (false, _) => 1,
-            (true, false) => STREAM_BUFFER,
+            (true, false) => STREAM_BUFFER_EVENTS,
             // The whole history may arrive at once. The channel allocates memory only for queued events.
-            (true, true) => STREAM_BUFFER + HISTORY_EVENTS,
+            (true, true) => STREAM_BUFFER_EVENTS + HISTORY_EVENTS,
         };
         let (sender, events) = mpsc::channel(capacity);
         let receiver = WatchReceiver {
@@ -106,7 +106,7 @@ impl WatchHub {
     }
 
     /// Confirms that a watch is open. `open` builds the response.
-    pub(crate) fn opened(&mut self, id: WatchId, open: impl FnOnce(WatchReceiver) -> WatchResponse) {
+    pub(crate) fn confirm_open(&mut self, id: WatchId, open: impl FnOnce(WatchReceiver) -> WatchResponse) {
         let opening = self.open.get_mut(&id).and_then(|watcher| watcher.opening.take());
         if let Some((reply_tx, receiver)) = opening {
             // If the client has disconnected, the receiver is dropped, which closes the watch.
@@ -115,7 +115,7 @@ impl WatchHub {
     }
 
     /// Removes a watch, sending `response` if it was still opening.
-    pub(crate) fn cleared(&mut self, id: WatchId, response: WatchResponse) {
+    pub(crate) fn remove_watch(&mut self, id: WatchId, response: WatchResponse) {
         if let Some(watcher) = self.open.remove(&id)
             && let Some((reply_tx, _)) = watcher.opening
         {
@@ -141,7 +141,7 @@ impl WatchHub {
         let lags = queued >= LAG_THRESHOLD_EVENTS;
         if let Some(before) = before.as_ref().filter(|_| lags) {
             // Render the event so that it counts toward the backlog even if no other watcher has rendered it.
-            drop(before.text());
+            drop(before.to_json());
         }
         let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
         let rendered = same.unwrap_or_else(|| {
@@ -169,7 +169,7 @@ impl WatchHub {
         }
         if !delivered {
             tracing::debug!(watch = id.0, "slow watcher closed");
-            self.shared.closed().push(id);
+            self.shared.closed_watches().push(id);
             // The reader still receives the events already queued.
             self.open.remove(&id);
             self.update_watcher_gauge();
@@ -207,7 +207,7 @@ impl WatchHub {
 
     /// Takes the watches dropped by their connections, to be unregistered from the replica.
     pub(crate) fn take_closed(&mut self) -> Vec<WatchId> {
-        let closed = std::mem::take(&mut *self.shared.closed());
+        let closed = std::mem::take(&mut *self.shared.closed_watches());
         if !closed.is_empty() {
             for id in &closed {
                 self.open.remove(id);

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_change_needs_no_joint_consensus_and_none_ends_it() {
+    fn single_change_skips_joint_consensus_and_empty_change_leaves_it() {
         let single = |id| new_conf_change_single(id, ConfChangeType::AddNode);
         let change = |transition: ConfChangeTransition, changes| ConfChangeV2 {
             transition: transition as i32,
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_form_says_the_same() {
+    fn v1_conf_change_converts_to_equivalent_v2() {
         let old = ConfChange {
             change_type: ConfChangeType::RemoveNode as i32,
             node_id: 7,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_members_does_not_count() {
+    fn conf_state_equality_ignores_member_order() {
         let members = |voters: [u64; 2]| ConfState::from((voters, [3]));
         assert!(conf_state_eq(&members([1, 2]), &members([2, 1])));
         assert!(!conf_state_eq(&members([1, 2]), &members([1, 4])));

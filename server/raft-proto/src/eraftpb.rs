@@ -429,7 +429,7 @@ mod tests {
 
     /// Existing logs and peers depend on this encoding. The expected bytes come from `protoc --encode`.
     #[test]
-    fn bytes_are_those_of_the_published_crate() {
+    fn encoding_matches_upstream_raft_proto() {
         let entry = Entry {
             entry_type: EntryType::EntryConfChangeV2 as i32,
             term: 3,
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_reads_as_empty() {
+    fn missing_fields_read_as_defaults() {
         let message = Message::default();
         assert!(message.get_snapshot().is_empty());
         assert_eq!(
@@ -468,7 +468,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "msg_type")]
-    fn a_kind_without_a_name_is_not_taken_for_another() {
+    fn unknown_message_type_panics() {
         let message = Message {
             msg_type: 77,
             ..Message::default()

@@ -22,7 +22,7 @@ pub(crate) struct LeaderView<'a> {
 }
 
 /// Checks whether the change may be proposed.
-pub(crate) fn check(change: &Change, view: &LeaderView<'_>) -> Result<(), ChangeError> {
+pub(crate) fn validate_change(change: &Change, view: &LeaderView<'_>) -> Result<(), ChangeError> {
     let membership = view.membership;
     match change {
         Change::AddLearner(member) => check_new_member(member, membership),
@@ -129,7 +129,7 @@ fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) 
 }
 
 /// Converts to a Raft `ConfChangeV2`. Changing several voters uses joint consensus with auto-leave.
-fn raft_change(change: &Change) -> ConfChangeV2 {
+fn to_conf_change(change: &Change) -> ConfChangeV2 {
     let single = |kind: ConfChangeType, node_id| ConfChangeSingle {
         change_type: kind as i32,
         node_id,
@@ -163,7 +163,7 @@ pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -
     }
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
-        data: raft_change(change).encode_to_vec().into(),
+        data: to_conf_change(change).encode_to_vec().into(),
         context: context.into(),
         ..Entry::default()
     }
@@ -203,7 +203,7 @@ pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     let length = usize::try_from(u64::from_be_bytes(*length)).map_err(|_| CodecError::Membership)?;
     let (bytes, membership) = rest.split_at_checked(length).ok_or(CodecError::Membership)?;
     let change = Change::decode(bytes).ok_or(CodecError::Membership)?;
-    if raft != raft_change(&change) {
+    if raft != to_conf_change(&change) {
         return Err(CodecError::Membership);
     }
     let before = match (&change, membership) {

@@ -59,7 +59,7 @@ impl SnapshotScheduler {
         self.total_bytes += bytes;
     }
 
-    pub(crate) fn backlog(&self) -> u64 {
+    pub(crate) fn bytes_applied_during_snapshot(&self) -> u64 {
         self.writing.map_or(0, |_| self.bytes)
     }
 
@@ -108,7 +108,7 @@ mod tests {
     use super::{LogStorage, SnapshotScheduler, compaction_index};
     use crate::config::Limits;
 
-    fn snapshots(log_bytes: u64) -> SnapshotScheduler {
+    fn new_scheduler(log_bytes: u64) -> SnapshotScheduler {
         let limits = Limits {
             snapshot_count: 100,
             log_bytes,
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn snapshots_start_after_enough_entries_and_one_at_a_time() {
-        let mut snapshots = snapshots(u64::MAX);
+        let mut snapshots = new_scheduler(u64::MAX);
         assert!(!snapshots.start_if_due(149, 0));
         assert!(snapshots.start_if_due(150, 0));
         assert!(!snapshots.start_if_due(400, 0));
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn snapshot_starts_after_enough_bytes() {
-        let mut snapshots = snapshots(1_000);
+        let mut snapshots = new_scheduler(1_000);
         snapshots.record_applied(1_000);
         assert!(!snapshots.start_if_due(51, 0));
         snapshots.record_applied(1);
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn large_state_defers_snapshot_in_proportion_to_size() {
-        let mut snapshots = snapshots(100 << 20);
+        let mut snapshots = new_scheduler(100 << 20);
         snapshots.record_applied(9 << 20);
         assert!(!snapshots.start_if_due(1_000, LogStorage::Memory.snapshot_threshold(40 << 20)));
         snapshots.record_applied(1 << 20);

@@ -26,12 +26,12 @@ impl Origin {
         let whole: [u8; ORIGIN_BYTES] = bytes
             .try_into()
             .map_err(|_| CodecError::Origin { bytes: bytes.len() })?;
-        let [incarnation, sequence] = [&whole[..8], &whole[8..]].map(big_endian);
+        let [incarnation, sequence] = [&whole[..8], &whole[8..]].map(read_big_endian_u64);
         Ok(Origin { incarnation, sequence })
     }
 }
 
-fn big_endian(bytes: &[u8]) -> u64 {
+fn read_big_endian_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 

@@ -30,7 +30,7 @@ impl TicksWithLeader {
     }
 
     /// A lower bound on the elapsed time: the first tick may have come right after the command.
-    pub(crate) fn millis(&self, tick_ms: Millis) -> Millis {
+    pub(crate) fn min_elapsed_ms(&self, tick_ms: Millis) -> Millis {
         self.confirmed.saturating_sub(1) * tick_ms
     }
 }

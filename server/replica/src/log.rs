@@ -81,28 +81,28 @@ impl Log {
         &self.membership
     }
 
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_entry_index(&self) -> u64 {
         self.entries.back().map_or(self.base.0, |entry| entry.index)
     }
 
     /// Whether an entry after index `after` removes the member.
-    pub(crate) fn removes(&self, id: u64, after: u64) -> bool {
+    pub(crate) fn has_removal_after(&self, id: u64, after: u64) -> bool {
         let later = self.entries.iter().rev().take_while(|entry| entry.index > after);
         let changes = later.filter(|entry| !entry::is_normal(entry));
         changes
             .filter_map(membership_change)
             .flatten()
-            .any(|change| change.removes() == Some(id))
+            .any(|change| change.removed_member() == Some(id))
     }
 
     /// Appends entries, overwriting the log from the first entry's index on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         debug_assert!(
-            first.index > self.base.0 && first.index <= self.last() + 1,
+            first.index > self.base.0 && first.index <= self.last_entry_index() + 1,
             "raft appends contiguously"
         );
-        self.entries.truncate(offset(self.base.0 + 1, first.index));
+        self.entries.truncate(index_distance(self.base.0 + 1, first.index));
         self.entries.extend(entries.iter().cloned());
     }
 
@@ -115,12 +115,12 @@ impl Log {
 
     /// Discards the entries up to and including `through`.
     pub(crate) fn compact(&mut self, through: u64) {
-        let through = through.min(self.last());
+        let through = through.min(self.last_entry_index());
         if through <= self.base.0 {
             return;
         }
         let Ok(term) = self.term(through) else { return };
-        self.entries.drain(..offset(self.base.0, through));
+        self.entries.drain(..index_distance(self.base.0, through));
         self.base = (through, term);
         if self.latest.as_ref().is_some_and(|(meta, _)| meta.index < through) {
             self.latest = None;
@@ -131,14 +131,14 @@ impl Log {
     pub(crate) fn compaction_index_for_budget(&self, bytes: u64) -> u64 {
         let mut total = 0;
         let over_budget = self.entries.iter().rev().find(|entry| {
-            total += size(entry);
+            total += entry_memory_size(entry);
             total > bytes
         });
         over_budget.map_or(self.base.0, |entry| entry.index)
     }
 
     /// The index preceding the first retained entry.
-    pub(crate) fn base(&self) -> u64 {
+    pub(crate) fn base_index(&self) -> u64 {
         self.base.0
     }
 
@@ -157,7 +157,7 @@ impl Log {
 }
 
 /// Approximate memory size of an entry.
-pub(crate) fn size(entry: &Entry) -> u64 {
+pub(crate) fn entry_memory_size(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
@@ -170,7 +170,7 @@ fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
 }
 
 /// The distance between two in-memory entry indexes.
-fn offset(from: u64, to: u64) -> usize {
+fn index_distance(from: u64, to: u64) -> usize {
     usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX)
 }
 
@@ -189,14 +189,17 @@ impl Storage for Log {
         if low <= self.base.0 {
             return Err(StorageError::Compacted.into());
         }
-        if high > self.last() + 1 {
+        if high > self.last_entry_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
         let limit = max_size.into().unwrap_or(u64::MAX);
         let first = self.base.0 + 1;
         let mut size = 0;
         let mut found = Vec::new();
-        for entry in self.entries.range(offset(first, low)..offset(first, high)) {
+        for entry in self
+            .entries
+            .range(index_distance(first, low)..index_distance(first, high))
+        {
             size += entry.encoded_len() as u64;
             // Always return at least one entry, or an oversized entry could never be sent.
             if size > limit && !found.is_empty() {
@@ -214,7 +217,7 @@ impl Storage for Log {
         if index < self.base.0 {
             return Err(StorageError::Compacted.into());
         }
-        let entry = self.entries.get(offset(self.base.0 + 1, index));
+        let entry = self.entries.get(index_distance(self.base.0 + 1, index));
         entry
             .map(|entry| entry.term)
             .ok_or_else(|| StorageError::Unavailable.into())
@@ -225,7 +228,7 @@ impl Storage for Log {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {

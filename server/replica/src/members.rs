@@ -127,7 +127,7 @@ impl Membership {
 
     /// Encodes the membership for a snapshot.
     pub fn encode(&self) -> Vec<u8> {
-        encoding::membership(self)
+        encoding::encode_membership(self)
     }
 
     /// Decodes and validates a membership.
@@ -171,7 +171,7 @@ impl Membership {
     /// Builds a membership from Raft's `ConfState` alone; the members have only IDs.
     pub(crate) fn from_conf_state(conf: &ConfState) -> Membership {
         let mut membership = Membership::default();
-        membership.set(conf);
+        membership.set_roles(conf);
         let sets = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
         for id in sets.into_iter().flatten() {
             membership.members.insert(*id, Member::with_id(*id));
@@ -181,7 +181,7 @@ impl Membership {
 
     /// Applies Raft's new `ConfState`; members no longer in it are permanently removed.
     pub(crate) fn apply_conf_state(&mut self, conf: &ConfState) {
-        self.set(conf);
+        self.set_roles(conf);
         let members = std::mem::take(&mut self.members);
         for (id, member) in members {
             if self.contains(id) {
@@ -192,7 +192,7 @@ impl Membership {
         }
     }
 
-    fn set(&mut self, conf: &ConfState) {
+    fn set_roles(&mut self, conf: &ConfState) {
         let set = |list: &[u64]| list.iter().copied().collect();
         self.voters = set(&conf.voters);
         self.learners = set(&conf.learners);
@@ -204,7 +204,7 @@ impl Membership {
 
 impl Change {
     /// The member that this change removes, if any.
-    pub(crate) fn removes(&self) -> Option<u64> {
+    pub(crate) fn removed_member(&self) -> Option<u64> {
         match self {
             Change::Remove { id } | Change::Replace { old: id, .. } => Some(*id),
             Change::AddLearner(_) | Change::Promote { .. } | Change::Update(_) => None,
@@ -212,7 +212,7 @@ impl Change {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encoding::change(self)
+        encoding::encode_change(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Change> {

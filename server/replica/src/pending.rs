@@ -4,7 +4,7 @@ use crate::input::{Millis, RequestId};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingProposals {
     next: u64,
     /// Keyed by sequence number. Deadlines increase with it, so the first entry always times out next.
     waiting: BTreeMap<u64, Waiter>,
@@ -18,14 +18,14 @@ struct Waiter {
 }
 
 /// The pending proposals resolved by applying a log index.
-pub(crate) struct Resolution {
+pub(crate) struct ResolvedProposals {
     /// The pending proposal that was just applied.
     pub(crate) applied: Option<RequestId>,
     /// The proposal that was appended at this index but overwritten by another leader's entry.
     pub(crate) superseded: Option<RequestId>,
 }
 
-impl Pending {
+impl PendingProposals {
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -56,9 +56,9 @@ impl Pending {
 
     /// Resolves proposals once the entry at `index` is applied; `own` is the entry's sequence number if this
     /// incarnation proposed it.
-    pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> Resolution {
+    pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> ResolvedProposals {
         let overwritten = self.by_index.remove(&index).filter(|sequence| own != Some(*sequence));
-        Resolution {
+        ResolvedProposals {
             applied: own.and_then(|sequence| self.remove(sequence)),
             superseded: overwritten.and_then(|sequence| self.remove(sequence)),
         }
@@ -93,12 +93,12 @@ impl Pending {
 
 #[cfg(test)]
 mod tests {
-    use super::Pending;
+    use super::PendingProposals;
     use crate::input::RequestId;
 
     #[test]
     fn proposal_is_resolved_once() {
-        let mut pending = Pending::default();
+        let mut pending = PendingProposals::default();
         let sequence = pending.add(RequestId(9), 100);
         pending.set_index(sequence, 5);
         assert_eq!(pending.resolve(5, Some(sequence)).applied, Some(RequestId(9)));
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn other_entry_at_the_same_index_supersedes_a_proposal() {
-        let mut pending = Pending::default();
+        let mut pending = PendingProposals::default();
         let sequence = pending.add(RequestId(9), 100);
         pending.set_index(sequence, 5);
         let resolution = pending.resolve(5, None);
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn truncated_proposal_committed_elsewhere_still_gets_a_reply() {
-        let mut pending = Pending::default();
+        let mut pending = PendingProposals::default();
         let first = pending.add(RequestId(1), 100);
         pending.set_index(first, 5);
         let second = pending.add(RequestId(2), 100);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn proposals_expire_in_order_and_a_snapshot_drains_skipped_ones() {
-        let mut pending = Pending::default();
+        let mut pending = PendingProposals::default();
         for (id, deadline) in [(1, 10), (2, 20), (3, 30)] {
             let sequence = pending.add(RequestId(id), deadline);
             pending.set_index(sequence, id);

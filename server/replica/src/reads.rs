@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 /// leader is new in its term or has changed.
 const RETRY_TICKS: u64 = 4;
 
-pub(crate) struct Reads {
+pub(crate) struct PendingReads {
     incarnation: u64,
     next_round: u64,
     ticks: u64,
     queued: Vec<Read>,
-    in_flight: BTreeMap<u64, Round>,
+    in_flight: BTreeMap<u64, ReadIndexRound>,
     /// Reads confirmed by a quorum at an index that is not yet applied locally.
     confirmed: BTreeMap<u64, Vec<Read>>,
 }
@@ -29,16 +29,16 @@ struct Read {
     left_ms: Millis,
 }
 
-struct Round {
+struct ReadIndexRound {
     tick: u64,
     reads: Vec<Read>,
     /// IDs of the lease reads, in query order. Some may have timed out since.
     lease_reads: Vec<RequestId>,
 }
 
-impl Reads {
-    pub(crate) fn new(incarnation: u64) -> Reads {
-        Reads {
+impl PendingReads {
+    pub(crate) fn new(incarnation: u64) -> PendingReads {
+        PendingReads {
             incarnation,
             next_round: 0,
             ticks: 0,
@@ -76,7 +76,7 @@ impl Reads {
         let reads = std::mem::take(&mut self.queued);
         let queries = leases::encode(reads.iter().filter_map(|read| read.query));
         let lease_reads = reads.iter().filter(|read| read.query.is_some());
-        let round = Round {
+        let round = ReadIndexRound {
             tick: self.ticks,
             lease_reads: lease_reads.map(|read| read.id).collect(),
             reads,
@@ -88,7 +88,7 @@ impl Reads {
     /// Records the TTLs that the leader returned for a round's lease queries.
     pub(crate) fn set_ttls(&mut self, context: &[u8], ttls: impl Iterator<Item = Millis>) {
         let Some(round) = self
-            .sequence(context)
+            .parse_round_number(context)
             .and_then(|sequence| self.in_flight.get_mut(&sequence))
         else {
             return;
@@ -102,7 +102,7 @@ impl Reads {
     }
 
     /// The round number in a request context, if the context is from this incarnation.
-    fn sequence(&self, context: &[u8]) -> Option<u64> {
+    fn parse_round_number(&self, context: &[u8]) -> Option<u64> {
         let origin = Origin::decode(context).ok()?;
         (origin.incarnation == self.incarnation).then_some(origin.sequence)
     }
@@ -110,7 +110,7 @@ impl Reads {
     /// The quorum confirmed a round: its reads may be served once `index` is applied.
     pub(crate) fn confirm(&mut self, context: &[u8], index: u64) {
         if let Some(round) = self
-            .sequence(context)
+            .parse_round_number(context)
             .and_then(|sequence| self.in_flight.remove(&sequence))
         {
             self.confirmed.entry(index).or_default().extend(round.reads);
@@ -155,12 +155,12 @@ impl Reads {
 
 #[cfg(test)]
 mod tests {
-    use super::Reads;
+    use super::PendingReads;
     use crate::input::RequestId;
 
     #[test]
     fn reads_share_a_round_and_wait_for_the_apply() {
-        let mut reads = Reads::new(7);
+        let mut reads = PendingReads::new(7);
         reads.add(RequestId(1), None, 100);
         reads.add(RequestId(2), None, 100);
         let (context, _) = reads.start_round().expect("two reads wait");
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn lost_round_is_retried_with_a_new_context_and_stale_response_is_ignored() {
-        let mut reads = Reads::new(7);
+        let mut reads = PendingReads::new(7);
         reads.add(RequestId(1), None, 10_000);
         let (first, _) = reads.start_round().expect("a read waits");
         for _ in 0..4 {
@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn responses_for_another_incarnation_are_ignored() {
-        let mut earlier = Reads::new(6);
+        let mut earlier = PendingReads::new(6);
         earlier.add(RequestId(1), None, 100);
         let (context, _) = earlier.start_round().expect("a read waits");
-        let mut reads = Reads::new(7);
+        let mut reads = PendingReads::new(7);
         reads.add(RequestId(1), None, 100);
         reads.start_round().expect("a read waits");
         reads.confirm(&context, 1);

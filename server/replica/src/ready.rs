@@ -21,7 +21,7 @@ use crate::entry;
 use crate::error::{FatalError, ReplicaError};
 use crate::log::Log;
 use crate::members::Membership;
-use crate::validate::{self, DropReason, Receiver};
+use crate::validate::{self, DropReason, ReceiverState};
 use berth_store::Store;
 use fast_election::FastElection;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
@@ -99,10 +99,10 @@ impl Consensus {
             fast_election: None,
             recovering: true,
         };
-        consensus.pin_election_timeout();
+        consensus.set_seeded_election_timeout();
         if consensus.is_sole_voter() {
             consensus.node.campaign().map_err(ReplicaError::Raft)?;
-            consensus.pin_election_timeout();
+            consensus.set_seeded_election_timeout();
         }
         Ok(consensus)
     }
@@ -118,7 +118,7 @@ impl Consensus {
         if let Err(error) = self.node.campaign() {
             tracing::debug!(%error, "the only voter waits for its election timeout");
         }
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
         self.is_leader()
     }
 
@@ -172,7 +172,7 @@ impl Consensus {
             self.node.tick();
         }
         self.leave_joint();
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
     }
 
     fn may_campaign(&self) -> bool {
@@ -193,9 +193,9 @@ impl Consensus {
     }
 
     /// Validates a message from a peer.
-    pub(crate) fn check(&self, message: &Message) -> Result<(), DropReason> {
+    pub(crate) fn validate_message(&self, message: &Message) -> Result<(), DropReason> {
         let raft = &self.node.raft;
-        let receiver = Receiver {
+        let receiver = ReceiverState {
             id: raft.id,
             log: self.node.store(),
             term: raft.term,
@@ -221,7 +221,7 @@ impl Consensus {
                 .msgs
                 .pop_if(|response| response.get_msg_type() == MessageType::MsgAppendResponse && !response.reject);
         }
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
     }
 
     /// Whether this append only advances the commit index. A response would be redundant and cause a fifth of
@@ -308,12 +308,12 @@ impl Consensus {
         let snapshot = if ready.snapshot().is_empty() {
             None
         } else {
-            Some(self.install(number, &parse_snapshot_meta(ready.snapshot()).unwrap_or_default())?)
+            Some(self.begin_snapshot_install(number, &parse_snapshot_meta(ready.snapshot()).unwrap_or_default())?)
         };
         let entries = ready.take_entries();
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
         self.set_proposal_terms(&mut after);
 
         let idle = self.written == self.persisted;
@@ -370,7 +370,11 @@ impl Consensus {
         }
     }
 
-    fn install(&mut self, number: u64, meta: &SnapshotMeta) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
+    fn begin_snapshot_install(
+        &mut self,
+        number: u64,
+        meta: &SnapshotMeta,
+    ) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
         let incoming = self.incoming.take().filter(|(index, _)| *index == meta.index);
         let (_, store) = incoming.ok_or(FatalError::MissingState { index: meta.index })?;
         self.node.mut_store().install(meta);
@@ -388,7 +392,7 @@ impl Consensus {
     }
 
     /// Acknowledges a `Persist`. Returns the snapshot to install, if the write included one.
-    pub(crate) fn persisted(&mut self, number: u64) -> Option<(SnapshotMeta, Box<Store>)> {
+    pub(crate) fn on_persisted(&mut self, number: u64) -> Option<(SnapshotMeta, Box<Store>)> {
         if number > self.written || number <= self.persisted {
             return None;
         }
@@ -402,9 +406,9 @@ impl Consensus {
     }
 
     /// Advances Raft's applied index.
-    pub(crate) fn applied(&mut self, index: u64) {
+    pub(crate) fn advance_applied(&mut self, index: u64) {
         self.node.advance_apply_to(index);
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
     }
 
     /// Whether there are no other voters or learners.
@@ -431,7 +435,7 @@ impl Consensus {
     /// The index after which replication to a follower resumes: its match index, or the index of the snapshot
     /// it is sent.
     fn resume_index(&self, progress: &Progress) -> u64 {
-        let base = self.log().base();
+        let base = self.log().base_index();
         if progress.matched >= base {
             progress.matched
         } else if progress.pending_snapshot > 0 {
@@ -445,7 +449,7 @@ impl Consensus {
         }
     }
 
-    fn pin_election_timeout(&mut self) {
+    fn set_seeded_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
         let ticks = election::timeout_ticks(self.seed, raft.id, raft.term, self.min_election_ticks);
         raft.set_randomized_election_timeout(ticks);

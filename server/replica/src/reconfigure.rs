@@ -9,7 +9,7 @@ use crate::entry::Origin;
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
 use crate::members::Change;
-use crate::pending::Pending;
+use crate::pending::PendingProposals;
 use crate::replica::Replica;
 use crate::validate::DropReason;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -21,7 +21,7 @@ const PROBE_SEQUENCE: u64 = u64::MAX;
 #[derive(Default)]
 pub(crate) struct Reconfiguration {
     /// Membership changes awaiting a reply.
-    pending: Pending,
+    pending: PendingProposals,
     ticks: u64,
     /// The tick of the last message from each peer.
     last_contact: BTreeMap<u64, u64>,
@@ -32,7 +32,7 @@ pub(crate) struct Reconfiguration {
 }
 
 impl Reconfiguration {
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 }
@@ -60,21 +60,21 @@ impl Replica {
     }
 
     fn propose_change(&mut self, id: RequestId, change: &Change) -> Result<(), ChangeError> {
-        self.consensus.may_change(self.applied)?;
+        self.consensus.check_change_allowed(self.applied)?;
         let own = self.config.id;
         let view = LeaderView {
             membership: self.consensus.membership(),
-            matched: &|id| self.consensus.matched(id),
+            matched: &|id| self.consensus.match_index(id),
             alive: &|id| id == own || self.is_peer_active(id),
             leader: own,
             promotion_percent: self.config.limits.promotion_percent,
         };
-        change::check(change, &view)?;
-        if change.removes() == Some(own)
+        change::validate_change(change, &view)?;
+        if change.removed_member() == Some(own)
             && let Some(next) = self.consensus.most_up_to_date_voter()
         {
             // A leader does not remove itself: it transfers leadership, and the new leader removes it.
-            self.consensus.transfer(Some(next));
+            self.consensus.transfer_leadership(Some(next));
             return Err(ChangeError::NotLeader { leader: next });
         }
         let deadline = self.now + self.config.limits.request_timeout_ms;
@@ -106,7 +106,7 @@ impl Replica {
         };
         let before = self.membership().clone();
         self.consensus
-            .change(step)
+            .apply_membership_change(step)
             .map_err(|source| FatalError::Membership { index, source })?;
         if *self.membership() != before {
             let (voters, learners) = (&self.membership().voters, &self.membership().learners);

@@ -28,8 +28,8 @@ use crate::input::{Input, Millis, RequestId};
 use crate::leases::{LeaseQuery, Leases};
 use crate::log::{self, Log};
 use crate::members::Membership;
-use crate::pending::Pending;
-use crate::reads::Reads;
+use crate::pending::PendingProposals;
+use crate::reads::PendingReads;
 use crate::ready::{Consensus, ReadyOutput};
 use crate::reconfigure::Reconfiguration;
 use crate::watches::{Position, WatchRequest, WatchTable};
@@ -51,9 +51,9 @@ pub struct Replica {
     pub(crate) now: Millis,
     /// Proposals of this batch.
     batch: Vec<Entry>,
-    pub(crate) pending: Pending,
+    pub(crate) pending: PendingProposals,
     pub(crate) changes: Reconfiguration,
-    pub(crate) reads: Reads,
+    pub(crate) reads: PendingReads,
     watches: WatchTable,
     clock: ClusterClock,
     pub(crate) ticks_with_leader: TicksWithLeader,
@@ -93,9 +93,9 @@ impl Replica {
             applied,
             now: 0,
             batch: Vec::new(),
-            pending: Pending::default(),
+            pending: PendingProposals::default(),
             changes: Reconfiguration::default(),
-            reads: Reads::new(config.incarnation),
+            reads: PendingReads::new(config.incarnation),
             watches: WatchTable::default(),
             clock: ClusterClock::default(),
             ticks_with_leader: TicksWithLeader::default(),
@@ -119,18 +119,18 @@ impl Replica {
 
     /// Queues one input. Proposals queued before the same [`Replica::flush`] share one WAL write.
     pub fn queue(&mut self, input: Input, now: Millis) {
-        self.advance(now);
+        self.advance_time(now);
         if self.stopped {
             return;
         }
         match input {
             Input::Tick => self.tick(),
-            Input::Message(message) => self.message(message),
+            Input::Message(message) => self.handle_message(message),
             Input::Snapshot { message, store } => self.handle_snapshot(message, store),
             Input::Propose { id, command } => self.propose(id, command),
             Input::Repropose { entries } => self.repropose(entries),
             Input::ChangeMembers { id, change } => self.change_members(id, change),
-            Input::TransferLeader { to } => self.consensus.transfer(to),
+            Input::TransferLeader { to } => self.consensus.transfer_leadership(to),
             Input::Removed { by } => self.on_removed(by),
             Input::QuorumRead { id } => self.quorum_read(id, None),
             Input::LeaseRead { id, query } => self.quorum_read(id, Some(query)),
@@ -141,7 +141,7 @@ impl Replica {
                 stream,
                 since,
             } => {
-                let (applied, term) = self.position();
+                let (applied, term) = self.applied_index_and_term();
                 let request = WatchRequest {
                     id,
                     key,
@@ -154,7 +154,7 @@ impl Replica {
             }
             Input::Unwatch { id } => self.watches.close(id),
             Input::Persisted { number } => {
-                if let Some((meta, store)) = self.consensus.persisted(number) {
+                if let Some((meta, store)) = self.consensus.on_persisted(number) {
                     self.install(&meta, *store);
                 }
             }
@@ -186,9 +186,9 @@ impl Replica {
 
     /// Processes the queued inputs and returns the resulting effects.
     pub fn flush(&mut self, now: Millis) -> Vec<Effect> {
-        self.advance(now);
+        self.advance_time(now);
         if !self.stopped
-            && let Err(error) = self.run()
+            && let Err(error) = self.process_queued_work()
         {
             self.stopped = true;
             self.effects.push(Effect::Fatal(error));
@@ -230,12 +230,12 @@ impl Replica {
 
     /// The number of pending requests.
     pub fn pending_requests(&self) -> usize {
-        self.pending.len() + self.reads.len() + self.changes.waiting()
+        self.pending.len() + self.reads.len() + self.changes.pending_count()
     }
 
     /// Advances the local time. The lease clock's step is capped, so that a disk or process stall does not
     /// expire clients' leases.
-    fn advance(&mut self, now: Millis) {
+    fn advance_time(&mut self, now: Millis) {
         let elapsed = now.saturating_sub(self.now);
         self.leases.advance(elapsed.min(2 * self.config.limits.tick_ms));
         self.now += elapsed;
@@ -256,9 +256,9 @@ impl Replica {
         }
     }
 
-    fn message(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         let kind = MessageType::try_from(message.msg_type).ok();
-        let reason = self.consensus.check(&message).err();
+        let reason = self.consensus.validate_message(&message).err();
         if reason.is_some() || kind == Some(MessageType::MsgSnapshot) {
             tracing::debug!(from = message.from, ?kind, ?reason, "message dropped");
             self.on_message_dropped(message.from, reason);
@@ -301,7 +301,7 @@ impl Replica {
                 // The last entry is the new term's empty entry. An unapplied entry before it may have only
                 // just started a TTL.
                 if self.status().last <= self.applied + 1 {
-                    let elapsed = ticks_with_leader.millis(self.config.limits.tick_ms);
+                    let elapsed = ticks_with_leader.min_elapsed_ms(self.config.limits.tick_ms);
                     self.clock.start(self.store.cluster_ms(), elapsed, self.now);
                 }
                 self.leases.start(&self.store);
@@ -309,7 +309,7 @@ impl Replica {
         }
     }
 
-    fn run(&mut self) -> Result<(), FatalError> {
+    fn process_queued_work(&mut self) -> Result<(), FatalError> {
         self.consensus.campaign_if_due(self.now);
         self.propose_batch();
         self.start_read_round();
@@ -365,7 +365,7 @@ impl Replica {
             self.apply(entry)?;
         }
         if self.applied > before {
-            self.consensus.applied(self.applied);
+            self.consensus.advance_applied(self.applied);
         }
         self.serve_reads();
         Ok(())
@@ -374,7 +374,7 @@ impl Replica {
     fn apply(&mut self, entry: &Entry) -> Result<(), FatalError> {
         let index = entry.index;
         self.applied = index;
-        self.snapshots.record_applied(log::size(entry));
+        self.snapshots.record_applied(log::entry_memory_size(entry));
         if !entry::is_normal(entry) {
             return self.apply_change(entry);
         }
@@ -441,7 +441,7 @@ impl Replica {
     }
 
     pub(crate) fn reply(&mut self, id: RequestId, outcome: Result<Applied, ReplyError>) {
-        let (applied, term) = self.position();
+        let (applied, term) = self.applied_index_and_term();
         self.effects.push(Effect::Reply(Reply {
             id,
             outcome,
@@ -452,7 +452,7 @@ impl Replica {
     }
 
     /// The applied index and term to include in replies.
-    fn position(&self) -> (u64, u64) {
+    fn applied_index_and_term(&self) -> (u64, u64) {
         (self.applied, self.consensus.term())
     }
 }

@@ -16,7 +16,7 @@ const MAX_TERM_JUMP: u64 = 1 << 20;
 const MAX_CONTEXT_BYTES: usize = 32;
 
 /// The receiver's state that a message is validated against.
-pub(crate) struct Receiver<'a> {
+pub(crate) struct ReceiverState<'a> {
     pub(crate) id: u64,
     pub(crate) log: &'a Log,
     pub(crate) term: u64,
@@ -46,7 +46,7 @@ pub(crate) enum DropReason {
 }
 
 /// Checks that the message is safe to pass to Raft.
-pub(crate) fn check(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+pub(crate) fn check(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     require(
         message.to == receiver.id && message.from != receiver.id,
         DropReason::Address,
@@ -103,7 +103,7 @@ fn require(condition: bool, otherwise: DropReason) -> Result<(), DropReason> {
 /// An unknown sender may be a newly added member, which this member must follow or vote for to learn of the
 /// addition; so only its leader messages and vote requests are accepted. A removed member may only transfer
 /// its leadership.
-fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+fn check_sender(kind: MessageType, from: u64, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     let is_transfer = kind == MessageType::MsgTimeoutNow && from == receiver.leader;
     require(
         is_transfer || !receiver.membership.removed.contains(&from),
@@ -122,7 +122,7 @@ fn check_sender(kind: MessageType, from: u64, receiver: &Receiver<'_>) -> Result
 }
 
 /// Raft treats term 0 as a local message; from a peer, only `MsgReadIndex` has no term.
-fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+fn check_term(kind: MessageType, message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     if kind == MessageType::MsgReadIndex {
         return require(message.term == 0, DropReason::Term);
     }
@@ -130,7 +130,7 @@ fn check_term(kind: MessageType, message: &Message, receiver: &Receiver<'_>) -> 
     require(message.term != 0 && message.term <= highest, DropReason::Term)
 }
 
-fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+fn check_append(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     // Raft reports term 0 for indexes beyond its log, so a `log_term` of 0 would falsely match.
     require((message.index == 0) == (message.log_term == 0), DropReason::Index)?;
     let mut term = message.log_term.max(1);
@@ -150,7 +150,7 @@ fn check_append(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropRe
 }
 
 /// The snapshot's membership must be valid and include this member.
-fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+fn check_snapshot(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     let meta = message.snapshot.as_ref().and_then(ready::parse_snapshot_meta);
     let meta = meta.ok_or(DropReason::Snapshot)?;
     require(meta.membership.contains(receiver.id), DropReason::Snapshot)?;
@@ -162,7 +162,7 @@ fn check_snapshot(message: &Message, receiver: &Receiver<'_>) -> Result<(), Drop
 
 /// Validates a forwarded proposal. It carries the sender's term, so a duplicate arriving in another term is
 /// dropped; within a term the leader deduplicates.
-fn check_forward(message: &Message, receiver: &Receiver<'_>) -> Result<(), DropReason> {
+fn check_forward(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     require(
         receiver.is_leader && message.term == receiver.term,
         DropReason::NotLeader,
@@ -189,7 +189,7 @@ fn check_read(message: &Message) -> Result<(), DropReason> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DropReason, Receiver, check};
+    use super::{DropReason, ReceiverState, check};
     use crate::config::Recovered;
     use crate::log::Log;
     use crate::members::Membership;
@@ -216,7 +216,7 @@ mod tests {
         let (log, _) = Log::recover(&[1, 2, 3], recovered).expect("a valid log");
         let mut membership = Membership::bootstrap(&[1, 2, 3]);
         membership.removed.insert(8);
-        let receiver = Receiver {
+        let receiver = ReceiverState {
             id: 1,
             membership: &membership,
             leader: 2,

@@ -24,7 +24,7 @@ pub use recovery::{SavedSnapshots, recover};
 pub use replay::{LogSuffix, Replay};
 pub use retention::{Position, RetainedSnapshots};
 pub use segment::{
-    MAX_SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_VERSION, Scan, ScannedRecord, check_header, header, is_blank,
-    number, path, scan, seed,
+    MAX_SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_VERSION, Scan, ScannedRecord, check_header, checksum_seed,
+    encode_segment_header, is_blank, parse_segment_number, path, scan,
 };
 pub use spare::{SpareSegment, TEMP_SEGMENT_NAME, preallocate};

@@ -17,7 +17,7 @@ const HOUR_MS: u64 = 3_600_000;
 const LEASE: i64 = 7;
 const LEASE_TICKS: u64 = 20;
 
-struct Machine {
+struct TestMember {
     replica: Replica,
     /// The offset of this member's clock from simulated time.
     clock_offset: u64,
@@ -28,7 +28,7 @@ struct Machine {
 }
 
 struct Cluster {
-    machines: BTreeMap<u64, Machine>,
+    machines: BTreeMap<u64, TestMember>,
     in_flight: VecDeque<Message>,
     true_ms: u64,
     requests: u64,
@@ -37,7 +37,7 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64, clock_offset: impl Fn(u64) -> u64) -> Cluster {
         let voters: Vec<u64> = (1..=MEMBERS).collect();
-        let machine = |id: u64| Machine {
+        let machine = |id: u64| TestMember {
             replica: Replica::new(
                 ReplicaConfig {
                     id,
@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     fn leader(&self) -> Option<u64> {
-        let leads = |machine: &Machine| machine.replica.status().role == Role::Leader;
+        let leads = |machine: &TestMember| machine.replica.status().role == Role::Leader;
         self.machines
             .iter()
             .find(|(_, machine)| leads(machine))
@@ -146,7 +146,7 @@ impl Cluster {
 
 /// Clock behaviour during a run.
 #[derive(Clone, Copy, PartialEq)]
-enum Clocks {
+enum ClockMode {
     /// All clocks show the simulated time.
     Accurate,
     /// Each clock starts at a random value, and followers' clocks repeatedly jump ahead by hours.
@@ -155,12 +155,12 @@ enum Clocks {
 
 /// A deterministic run with writes and leader changes. Returns the cluster, and each key's write time and TTL
 /// in milliseconds.
-fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
+fn run(seed: u64, clocks: ClockMode) -> (Cluster, BTreeMap<String, (u64, u64)>) {
     let mut random = fastrand::Rng::with_seed(seed);
     let offsets: Vec<u64> = (0..=MEMBERS).map(|_| random.u64(..1 << 44)).collect();
     let mut cluster = Cluster::new(seed, |id| match (clocks, usize::try_from(id)) {
-        (Clocks::Skewed, Ok(id)) => offsets[id],
-        (Clocks::Skewed | Clocks::Accurate, _) => 0,
+        (ClockMode::Skewed, Ok(id)) => offsets[id],
+        (ClockMode::Skewed | ClockMode::Accurate, _) => 0,
     });
     let mut written = BTreeMap::new();
     while cluster.true_ms < RUN_MS {
@@ -174,7 +174,7 @@ fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
                 cluster.put(leader, &key, ttl);
             }
             4 => cluster.step(leader, Input::TransferLeader { to: Some(target) }),
-            5..8 if target != leader && clocks == Clocks::Skewed => {
+            5..8 if target != leader && clocks == ClockMode::Skewed => {
                 if let Some(machine) = cluster.machines.get_mut(&target) {
                     machine.clock_offset += hours * HOUR_MS;
                 }
@@ -190,8 +190,8 @@ fn run(seed: u64, clocks: Clocks) -> (Cluster, BTreeMap<String, (u64, u64)>) {
 fn expiry_depends_only_on_elapsed_time_at_the_leader() {
     let mut expired = 0;
     for seed in 0..30 {
-        let (accurate, written) = run(seed, Clocks::Accurate);
-        let (skewed, _) = run(seed, Clocks::Skewed);
+        let (accurate, written) = run(seed, ClockMode::Accurate);
+        let (skewed, _) = run(seed, ClockMode::Skewed);
         for id in 1..=MEMBERS {
             let (accurate, skewed) = (&accurate.machines[&id], &skewed.machines[&id]);
             assert_eq!(accurate.events, skewed.events, "seed {seed}, member {id}");

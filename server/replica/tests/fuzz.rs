@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// Steps one input on one member and returns the messages it sends. Disk writes complete immediately.
-    fn input(&mut self, at: usize, input: Input) -> Vec<Message> {
+    fn step_member(&mut self, at: usize, input: Input) -> Vec<Message> {
         let mut out = Vec::new();
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
@@ -119,8 +119,8 @@ impl Cluster {
         for _ in 0..200 {
             let Some(message) = waiting.pop_front() else { break };
             self.sent.push(message.clone());
-            if let Some(at) = member_of(message.to) {
-                waiting.extend(self.input(at, deliver(message)));
+            if let Some(at) = member_index(message.to) {
+                waiting.extend(self.step_member(at, message_to_input(message)));
             }
         }
     }
@@ -128,7 +128,7 @@ impl Cluster {
     fn tick(&mut self) {
         self.now += 100;
         for at in 0..self.members.len() {
-            let messages = self.input(at, Input::Tick);
+            let messages = self.step_member(at, Input::Tick);
             self.run(messages);
         }
     }
@@ -148,20 +148,20 @@ impl Cluster {
             let command = kind.into();
             let at = Cluster::index_of(1 + round % 3);
             let id = RequestId(round);
-            let messages = self.input(at, Input::Propose { id, command });
+            let messages = self.step_member(at, Input::Propose { id, command });
             self.run(messages);
             let id = RequestId(1_000 + round);
-            let messages = self.input(at, Input::QuorumRead { id });
+            let messages = self.step_member(at, Input::QuorumRead { id });
             self.run(messages);
         }
     }
 }
 
-fn member_of(to: u64) -> Option<usize> {
+fn member_index(to: u64) -> Option<usize> {
     (1..=3).contains(&to).then(|| Cluster::index_of(to))
 }
 
-fn deliver(message: Message) -> Input {
+fn message_to_input(message: Message) -> Input {
     if message.msg_type == MessageType::MsgSnapshot as i32 {
         let store = Box::new(Store::new());
         Input::Snapshot { message, store }
@@ -210,7 +210,7 @@ fn snapshot_at(voters: &[u64], index: u64, term: u64) -> Snapshot {
     }
 }
 
-fn near(noise: &mut Noise, number: u64) -> u64 {
+fn mutate_number(noise: &mut Noise, number: u64) -> u64 {
     match noise.below(4) {
         0 => number.wrapping_add(1),
         1 => number.wrapping_sub(1),
@@ -219,26 +219,26 @@ fn near(noise: &mut Noise, number: u64) -> u64 {
     }
 }
 
-fn some_bytes(noise: &mut Noise, bound: usize) -> Vec<u8> {
+fn random_bytes(noise: &mut Noise, bound: usize) -> Vec<u8> {
     (0..noise.below(bound)).map(|_| noise.byte()).collect()
 }
 
 /// Mutates one field, as a buggy or malicious member might.
 fn mutate_message(noise: &mut Noise, message: &mut Message, others: &[Message]) {
     match noise.below(17) {
-        0 => message.term = near(noise, message.term),
-        1 => message.index = near(noise, message.index),
-        2 => message.log_term = near(noise, message.log_term),
-        3 => message.commit = near(noise, message.commit),
-        4 => message.commit_term = near(noise, message.commit_term),
-        5 => message.reject_hint = near(noise, message.reject_hint),
+        0 => message.term = mutate_number(noise, message.term),
+        1 => message.index = mutate_number(noise, message.index),
+        2 => message.log_term = mutate_number(noise, message.log_term),
+        3 => message.commit = mutate_number(noise, message.commit),
+        4 => message.commit_term = mutate_number(noise, message.commit_term),
+        5 => message.reject_hint = mutate_number(noise, message.reject_hint),
         6 => message.reject = !message.reject,
         7 => message.msg_type = i32::from(noise.byte() % 22) - 1,
         8 => message.entries.clone_from(&noise.pick(others).entries),
         9 => message.entries.truncate(noise.below(message.entries.len() + 1)),
         10 => message.entries.reverse(),
         11 => message.entries.extend(noise.pick(others).entries.clone()),
-        12 => message.context = some_bytes(noise, 40),
+        12 => message.context = random_bytes(noise, 40),
         13 => message.request_snapshot = noise.edge(),
         14 => {
             let voters = *noise.pick::<&[u64]>(&[&VOTERS, &[2], &[], &[1, 2, 3, 4]]);
@@ -260,7 +260,7 @@ fn mutate_entry(noise: &mut Noise, message: &mut Message) {
         1 => entry.term = noise.edge(),
         2 => entry.entry_type = i32::from(noise.byte() % 4),
         3 => entry.context.truncate(noise.below(17)),
-        _ => entry.data = some_bytes(noise, 50).into(),
+        _ => entry.data = random_bytes(noise, 50).into(),
     }
 }
 
@@ -274,7 +274,7 @@ fn make_plausible(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
         message.to = *leader.unwrap_or(noise.pick(&VOTERS));
         message.from = 1 + (message.to + noise.next() % 2) % 3;
     }
-    let Some(at) = member_of(message.to).filter(|_| message.term > 0 && !noise.once_in(4)) else {
+    let Some(at) = member_index(message.to).filter(|_| message.term > 0 && !noise.once_in(4)) else {
         return;
     };
     let status = cluster.members[at].status();
@@ -303,9 +303,9 @@ fn mutated_messages_never_cause_a_panic() {
         let bytes = encode_message(&message);
         let _naming = Naming { round, input: &bytes };
         assert_eq!(decode_message(&bytes).unwrap(), message);
-        let at = member_of(message.to).unwrap_or(0);
+        let at = member_index(message.to).unwrap_or(0);
         to_leaders += u64::from(cluster.members[at].status().role == Role::Leader);
-        let messages = cluster.input(at, deliver(message));
+        let messages = cluster.step_member(at, message_to_input(message));
         responses += messages.len() as u64;
         if noise.once_in(8) {
             // Deliver some of the responses and advance time.
@@ -333,8 +333,8 @@ fn corpus_messages_still_decode() {
         assert_eq!(decoded.is_err(), name.starts_with("bad"), "{name}: {decoded:?}");
         if let Ok(message) = decoded {
             assert_eq!(encode_message(&message), bytes, "{name}");
-            let at = member_of(message.to).unwrap_or(0);
-            cluster.input(at, deliver(message));
+            let at = member_index(message.to).unwrap_or(0);
+            cluster.step_member(at, message_to_input(message));
         }
     }
 }
@@ -365,8 +365,8 @@ fn arbitrary_bytes_never_panic_a_decoder_or_a_member() {
             continue;
         };
         stepped += 1;
-        let at = member_of(message.to).unwrap_or(0);
-        cluster.input(at, deliver(message));
+        let at = member_index(message.to).unwrap_or(0);
+        cluster.step_member(at, message_to_input(message));
         if round % ROUNDS_PER_CLUSTER == 0 {
             cluster.recreate(inputs.noise.below(3));
             cluster.run_workload();

@@ -13,7 +13,7 @@ struct Members {
 
 impl Members {
     /// Creates the members and elects a leader; also returns the leader's ID.
-    fn elected() -> (Members, u64) {
+    fn with_elected_leader() -> (Members, u64) {
         let replica = |id| {
             let config = ReplicaConfig {
                 id,
@@ -90,7 +90,7 @@ impl Members {
 
 #[test]
 fn dead_leader_is_replaced_immediately() {
-    let (mut members, leader) = Members::elected();
+    let (mut members, leader) = Members::with_elected_leader();
     members.down.insert(leader);
     for id in (1..=3).filter(|id| *id != leader) {
         members.step(id, Input::PeerDown { peer: leader });
@@ -101,7 +101,7 @@ fn dead_leader_is_replaced_immediately() {
 
 #[test]
 fn unresponsive_leader_is_replaced_only_after_the_election_timeout() {
-    let (mut members, leader) = Members::elected();
+    let (mut members, leader) = Members::with_elected_leader();
     members.down.insert(leader);
     members.advance(800);
     assert_eq!(members.leader(), None);
@@ -111,7 +111,7 @@ fn unresponsive_leader_is_replaced_only_after_the_election_timeout() {
 
 #[test]
 fn live_leader_survives_a_false_down_report_from_one_member() {
-    let (mut members, leader) = Members::elected();
+    let (mut members, leader) = Members::with_elected_leader();
     let terms = members.terms();
     for _ in 0..20 {
         for id in (1..=3).filter(|id| *id != leader) {
@@ -126,7 +126,7 @@ fn live_leader_survives_a_false_down_report_from_one_member() {
 
 #[test]
 fn peer_down_is_ignored_unless_the_peer_is_the_leader() {
-    let (mut members, leader) = Members::elected();
+    let (mut members, leader) = Members::with_elected_leader();
     let follower = leader % 3 + 1;
     let other = follower % 3 + 1;
     members.step(follower, Input::PeerDown { peer: other });
@@ -141,7 +141,7 @@ fn peer_down_is_ignored_unless_the_peer_is_the_leader() {
 
 #[test]
 fn write_queued_before_the_leader_down_report_is_not_rejected() {
-    let (mut members, leader) = Members::elected();
+    let (mut members, leader) = Members::with_elected_leader();
     let at = usize::try_from(leader % 3).expect("a small number");
     let follower = &mut members.replicas[at];
     let put = Put::file(Key::parse("/a").expect("a key"), b"x".to_vec());

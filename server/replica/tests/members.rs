@@ -37,7 +37,7 @@ fn step(replica: &mut Replica, input: Input) -> (Vec<Effect>, Vec<Persist>) {
     (effects, writes)
 }
 
-fn change(id: u64, change: Change) -> Input {
+fn membership_change_input(id: u64, change: Change) -> Input {
     Input::ChangeMembers {
         id: RequestId(id),
         change,
@@ -65,9 +65,9 @@ fn single_member_leader() -> Replica {
 #[test]
 fn change_gets_one_reply_after_it_is_applied() {
     let mut leader = single_member_leader();
-    let early = leader.step(change(1, Change::AddLearner(Member::with_id(2))), 0);
+    let early = leader.step(membership_change_input(1, Change::AddLearner(Member::with_id(2))), 0);
     assert!(change_replies(&early).is_empty() && leader.pending_requests() == 1);
-    let second = leader.step(change(2, Change::AddLearner(Member::with_id(3))), 0);
+    let second = leader.step(membership_change_input(2, Change::AddLearner(Member::with_id(3))), 0);
     assert_eq!(change_replies(&second), [(2, Err(ChangeError::InProgress))]);
     let mut effects = Vec::new();
     for effect in early {
@@ -80,17 +80,21 @@ fn change_gets_one_reply_after_it_is_applied() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::MembershipChanged)));
     assert_eq!(leader.pending_requests(), 0);
     assert!(leader.membership().learners.contains(&2) && !leader.membership().is_voter(2));
-    let late = step(&mut leader, change(3, Change::Promote { id: 2 })).0;
+    let late = step(&mut leader, membership_change_input(3, Change::Promote { id: 2 })).0;
     let [(3, Err(ChangeError::NotCaughtUp { id: 2, matched: 0, .. }))] = change_replies(&late)[..] else {
         panic!("{late:?}");
     };
     assert_eq!(
-        change_replies(&step(&mut leader, change(4, Change::Remove { id: 2 })).0),
+        change_replies(&step(&mut leader, membership_change_input(4, Change::Remove { id: 2 })).0),
         [(4, Ok(()))]
     );
-    let again = step(&mut leader, change(5, Change::AddLearner(Member::with_id(2)))).0;
+    let again = step(
+        &mut leader,
+        membership_change_input(5, Change::AddLearner(Member::with_id(2))),
+    )
+    .0;
     assert_eq!(change_replies(&again), [(5, Err(ChangeError::Removed { id: 2 }))]);
-    let last = step(&mut leader, change(6, Change::Remove { id: 1 })).0;
+    let last = step(&mut leader, membership_change_input(6, Change::Remove { id: 1 })).0;
     assert_eq!(change_replies(&last), [(6, Err(ChangeError::LastVoter { id: 1 }))]);
 }
 
@@ -98,7 +102,10 @@ fn change_gets_one_reply_after_it_is_applied() {
 fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
     let mut leader = replica(1, &[1], Recovered::default());
     let mut recovered = Recovered::default();
-    for input in [Input::Tick, change(1, Change::AddLearner(Member::with_id(2)))] {
+    for input in [
+        Input::Tick,
+        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+    ] {
         for write in step(&mut leader, input).1 {
             recovered.entries.extend(write.entries);
             recovered.hard_state = write.hard_state.unwrap_or(recovered.hard_state);
@@ -113,7 +120,10 @@ fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
 #[test]
 fn the_commit_of_a_change_is_durable_at_once() {
     let mut leader = single_member_leader();
-    let (_, writes) = step(&mut leader, change(1, Change::AddLearner(Member::with_id(2))));
+    let (_, writes) = step(
+        &mut leader,
+        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+    );
     let commit = leader.status().commit;
     let durable = writes.iter().filter(|write| write.must_sync);
     let commits = durable.filter_map(|write| write.hard_state.as_ref());
@@ -123,7 +133,7 @@ fn the_commit_of_a_change_is_durable_at_once() {
 #[test]
 fn only_the_leader_changes_the_membership() {
     let mut follower = replica(2, &[1, 2, 3], Recovered::default());
-    let refused = step(&mut follower, change(1, Change::Remove { id: 3 })).0;
+    let refused = step(&mut follower, membership_change_input(1, Change::Remove { id: 3 })).0;
     assert_eq!(
         change_replies(&refused),
         [(1, Err(ChangeError::NotLeader { leader: 0 }))]
@@ -133,8 +143,14 @@ fn only_the_leader_changes_the_membership() {
 #[test]
 fn restart_infers_that_all_changes_but_the_last_are_committed() {
     let mut leader = single_member_leader();
-    let (_, first) = step(&mut leader, change(1, Change::AddLearner(Member::with_id(2))));
-    let (_, second) = step(&mut leader, change(2, Change::AddLearner(Member::with_id(3))));
+    let (_, first) = step(
+        &mut leader,
+        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+    );
+    let (_, second) = step(
+        &mut leader,
+        membership_change_input(2, Change::AddLearner(Member::with_id(3))),
+    );
     let mut entries = vec![berth_replica::Entry {
         index: 1,
         term: 1,
@@ -253,7 +269,11 @@ fn learner_joining_a_single_member_gets_a_snapshot_although_none_was_saved() {
         let (id, command) = (RequestId(id), berth_store::Command::bump());
         step(&mut leader, Input::Propose { id, command });
     }
-    let mut effects = step(&mut leader, change(10, Change::AddLearner(Member::with_id(2)))).0;
+    let mut effects = step(
+        &mut leader,
+        membership_change_input(10, Change::AddLearner(Member::with_id(2))),
+    )
+    .0;
     let mut learner = replica(2, &[], Recovered::default());
     let mut snapshots = 0;
     for _ in 0..10 {

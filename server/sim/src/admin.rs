@@ -52,7 +52,7 @@ impl Admin {
     }
 
     /// Whether a request to this member is pending.
-    pub(crate) fn waits_for(&self, member: u64) -> bool {
+    pub(crate) fn has_pending_request_to(&self, member: u64) -> bool {
         self.pending.values().any(|request| request.member == member)
     }
 }
@@ -72,7 +72,7 @@ impl World {
         if self.admin.prng.below(8) == 0 {
             let voters: Vec<u64> = membership.voters.iter().copied().collect();
             let to = self.admin.prng.pick(&voters).filter(|_| self.admin.prng.coin());
-            self.count("leadership transferred");
+            self.record_coverage("leadership transferred");
             return self.step(at, Input::TransferLeader { to });
         }
         let Some(change) = self.pick_change(&membership) else {
@@ -147,15 +147,15 @@ impl World {
         let replica = self.members[at].replica.as_ref();
         let request = PendingChange {
             member: self.members[at].id,
-            learner_index: learner.map_or(0, |member| member.disk.synced().last()),
+            learner_index: learner.map_or(0, |member| member.disk.synced_log().last()),
             leader_index: replica.map_or(0, |replica| replica.status().applied),
             change: change.clone(),
         };
         self.trace.record(self.now, "change asked", &[request.member, id]);
         self.trace.annotate(|| format!("{change:?}"));
         self.admin.pending.insert(id, request);
-        self.count("changes asked");
-        self.cover_change_request(at, &change);
+        self.record_coverage("changes asked");
+        self.record_change_request_coverage(at, &change);
         self.inject_on_change_request(&change);
         let id = RequestId(id);
         self.step(at, Input::ChangeMembers { id, change })
@@ -176,9 +176,9 @@ impl World {
             Err(ChangeError::TimedOut | ChangeError::OutcomeUnknown) => None,
             Err(_) => Some(false),
         };
-        self.count(coverage_label(&request.change, &reply.outcome));
+        self.record_coverage(coverage_label(&request.change, &reply.outcome));
         if applied == Some(true) {
-            self.cover_applied_change(&request.change);
+            self.record_applied_change_coverage(&request.change);
             require(self.oracle.has_committed(&request.change), Invariant::Answer, || {
                 format!("{request:?} was acknowledged but not committed")
             })?;
@@ -227,7 +227,7 @@ impl World {
 
     pub(crate) fn notify_removed(&mut self, at: usize, to: u64) -> CheckResult {
         let by = self.members[at].id;
-        self.count("members notified of their removal");
+        self.record_coverage("members notified of their removal");
         require(
             self.oracle.membership().removed.contains(&to),
             Invariant::Membership,
@@ -245,14 +245,14 @@ impl World {
     /// Stops a member that has learned of its removal.
     pub(crate) fn on_removed(&mut self, at: usize) -> CheckResult {
         let id = self.members[at].id;
-        self.count("members ended");
+        self.record_coverage("members ended");
         require(
             self.oracle.membership().removed.contains(&id),
             Invariant::Membership,
             || format!("member {id} wrongly considers itself removed"),
         )?;
         self.oracle.retire(id);
-        self.members[at].retired = !self.planted(PlantedBug::RemovedRestarts);
+        self.members[at].retired = !self.is_bug_planted(PlantedBug::RemovedRestarts);
         self.crash(at);
         Ok(())
     }
@@ -280,7 +280,7 @@ impl World {
                 Invariant::Membership,
                 || format!("member {id} was removed but is still running"),
             )?;
-            require(!self.admin.waits_for(id), Invariant::Answered, || {
+            require(!self.admin.has_pending_request_to(id), Invariant::Answered, || {
                 format!("member {id} never replied to a membership change")
             })?;
         }

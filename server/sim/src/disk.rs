@@ -19,9 +19,9 @@ use std::rc::Rc;
 const DIR: &str = "log";
 
 /// Maximum file operations before a crash interrupts the in-flight writes.
-const CRASH_STEPS: u64 = 14;
+const MAX_FILE_OPS_BEFORE_CRASH: u64 = 14;
 /// Maximum file operations before a crash interrupts recovery.
-const RECOVERY_STEPS: u64 = 24;
+const MAX_RECOVERY_OPS_BEFORE_CRASH: u64 = 24;
 
 /// The open WAL of a running member.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl OpenWal {
         Ok(spare)
     }
 
-    fn prepare(&mut self, files: &SimFs) -> Result<(), DiskError> {
+    fn preallocate_spare(&mut self, files: &SimFs) -> Result<(), DiskError> {
         if !self.spares.is_empty() {
             return Ok(());
         }
@@ -144,7 +144,7 @@ impl Disk {
         }
     }
 
-    pub(crate) fn synced(&self) -> &LogState {
+    pub(crate) fn synced_log(&self) -> &LogState {
         &self.model.synced
     }
 
@@ -156,14 +156,14 @@ impl Disk {
     }
 
     /// Completes the oldest queued write; returns its number and the messages to send after it.
-    pub(crate) fn complete(&mut self) -> Result<Option<(u64, Vec<Message>)>, DiskError> {
+    pub(crate) fn complete_oldest_write(&mut self) -> Result<Option<(u64, Vec<Message>)>, DiskError> {
         let Some(mut persist) = self.queue.pop_front() else {
             return Ok(None);
         };
         let after = std::mem::take(&mut persist.send_after);
         self.execute(&persist)?;
         if let Some(running) = &mut self.running {
-            running.prepare(&self.files)?;
+            running.preallocate_spare(&self.files)?;
         }
         Ok(Some((persist.number, after)))
     }
@@ -231,7 +231,7 @@ impl Disk {
 
     /// Compacts the log through an index, retaining the entries that the older snapshot needs.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
-        let mut keep_from = self.snapshot_files.keep_from();
+        let mut keep_from = self.snapshot_files.first_index_to_keep();
         let mut through = through;
         if self.plant == Some(PlantedBug::LogCutTooFar) {
             (keep_from, through) = (u64::MAX, self.model.synced.snapshot_index());
@@ -266,15 +266,15 @@ impl Disk {
     /// Crashes the member at a random point during its in-flight writes.
     pub(crate) fn crash(&mut self, prng: &mut Prng, mode: CrashMode) {
         // Bias the crash towards the oldest write: before it, after it, or after its sync.
-        let steps = if prng.coin() { 3 } else { CRASH_STEPS };
+        let steps = if prng.coin() { 3 } else { MAX_FILE_OPS_BEFORE_CRASH };
         self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(steps));
         self.files.0.borrow_mut().error_countdown = None;
         if self.running.is_some() {
             // Errors are irrelevant, since the member is crashing.
-            if steps == CRASH_STEPS && prng.coin() {
+            if steps == MAX_FILE_OPS_BEFORE_CRASH && prng.coin() {
                 let _cut = self.save_snapshot();
             }
-            while matches!(self.complete(), Ok(Some(_))) {}
+            while matches!(self.complete_oldest_write(), Ok(Some(_))) {}
             if prng.coin() {
                 let _cut = self.save_snapshot();
             }
@@ -289,10 +289,10 @@ impl Disk {
     /// Recovers the member's state and checks it against the model. With `power_loss`, power may fail during recovery.
     pub(crate) fn recover(&mut self, prng: &mut Prng, power_loss: bool) -> Result<Recovered, DiskError> {
         if power_loss {
-            self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(RECOVERY_STEPS));
+            self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(MAX_RECOVERY_OPS_BEFORE_CRASH));
         }
         if let Some(plant) = self.plant {
-            self.forge(plant);
+            self.inject_wal_reader_bug(plant);
         }
         let mut recovered = self.read();
         self.files.0.borrow_mut().power_loss_countdown = None;
@@ -365,7 +365,7 @@ impl Disk {
         let near = if prng.coin() { 1_024 } else { *length };
         let offset = usize::try_from(prng.below(near.min(*length) as u64)).unwrap_or(0);
         let bytes = disk.iter_files().find(|(found, _)| *found == path.as_path());
-        let blind = bytes.map_or(0..0, |(path, bytes)| blind_spot(path, bytes));
+        let blind = bytes.map_or(0..0, |(path, bytes)| undetectable_corruption_range(path, bytes));
         if blind.contains(&offset) {
             return;
         }
@@ -380,8 +380,8 @@ impl Disk {
 }
 
 /// The byte range of a segment in which corruption is indistinguishable from a torn write: its last batch.
-fn blind_spot(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
-    let Some(number) = wal::number(path) else {
+fn undetectable_corruption_range(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
+    let Some(number) = wal::parse_segment_number(path) else {
         return 0..0;
     };
     let Ok(seed) = wal::check_header(path, number, bytes) else {
@@ -391,6 +391,6 @@ fn blind_spot(path: &Path, bytes: &[u8]) -> std::ops::Range<usize> {
         return 0..0;
     };
     let last = scan.records.last();
-    let header = last.and_then(|last| Header::at(bytes, seed, last.offset));
+    let header = last.and_then(|last| Header::parse_at(bytes, seed, last.offset));
     header.map_or(SEGMENT_HEADER_BYTES, |header| header.synced)..scan.end
 }

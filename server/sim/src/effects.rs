@@ -3,7 +3,7 @@
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::sim_fs::DiskError;
-use crate::workload::{Outcome, failure, read_result, success};
+use crate::workload::{Outcome, outcome_from_error, outcome_from_event, read_result};
 use crate::world::{SimEvent, World};
 use berth_replica::{
     Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, SnapshotMeta, encode_message,
@@ -31,14 +31,14 @@ impl World {
             Effect::Reply(reply) => self.reply(at, &reply),
             Effect::ReadReady { id } => self.read_ready(at, id),
             Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
-            Effect::ReadFailed { id, error } => self.complete_request(at, id, failure(&error, self.now)),
-            Effect::WatchOpened { watch, index, .. } => self.watches.opened(watch, index),
+            Effect::ReadFailed { id, error } => self.complete_request(at, id, outcome_from_error(&error, self.now)),
+            Effect::WatchOpened { watch, index, .. } => self.watches.on_watch_opened(watch, index),
             Effect::Notify { watch, event, last } => {
                 if self.bug_triggers(PlantedBug::NotifyLost) {
                     return Ok(());
                 }
-                self.count("events watched");
-                self.watches.notified(watch, &event, last, &self.oracle)
+                self.record_coverage("events watched");
+                self.watches.check_notification(watch, &event, last, &self.oracle)
             }
             Effect::WatchCleared {
                 watch,
@@ -46,22 +46,22 @@ impl World {
                 requested,
                 ..
             } => {
-                self.count("watches cleared");
-                self.watches.cleared(watch, oldest, requested, &self.oracle)
+                self.record_coverage("watches cleared");
+                self.watches.check_cleared_watch(watch, oldest, requested, &self.oracle)
             }
             Effect::TakeSnapshot { meta: mark, store } => self.take_snapshot(at, mark, store),
             Effect::Compact { through } => self.compact(at, through),
             Effect::LeaderChanged { leader, term } => {
                 self.trace
                     .record(self.now, "leader", &[self.members[at].id, leader, term]);
-                self.count("leader changes");
-                let driven = !self.planted(PlantedBug::DriverPanics) || leader != 3;
+                self.record_coverage("leader changes");
+                let driven = !self.is_bug_planted(PlantedBug::DriverPanics) || leader != 3;
                 assert!(driven, "planted bug: the driver panics when member 3 is leader");
                 Ok(())
             }
             Effect::ChangeReply(reply) => self.on_change_reply(at, &reply),
             Effect::MembershipChanged => {
-                self.count("memberships applied");
+                self.record_coverage("memberships applied");
                 self.inject_on_membership_change(at);
                 Ok(())
             }
@@ -78,7 +78,7 @@ impl World {
         let duration = self.disk_prng.long_tailed(self.faults.snapshot_us);
         let fails = !self.faults_stopped && self.disk_prng.chance(self.faults.snapshot_loss);
         let generation = self.members[at].generation;
-        if self.planted(PlantedBug::SnapshotReportedEarly) {
+        if self.is_bug_planted(PlantedBug::SnapshotReportedEarly) {
             let index = mark.index;
             self.schedule(0, at, SimEvent::SnapshotReported { generation, index });
         }
@@ -95,7 +95,7 @@ impl World {
     }
 
     fn bug_triggers(&mut self, plant: PlantedBug) -> bool {
-        self.planted(plant) && self.plant_prng.below(PLANTED_BUG_ONE_IN) == 0
+        self.is_bug_planted(plant) && self.plant_prng.below(PLANTED_BUG_ONE_IN) == 0
     }
 
     fn persist(&mut self, at: usize, mut persist: Persist) -> CheckResult {
@@ -106,17 +106,17 @@ impl World {
         self.trace
             .record(self.now, "write", &[self.members[at].id, persist.number, entries]);
         if installs {
-            self.count("snapshots installed");
-            if self.watches.nth_of(self.members[at].id, 0).is_some() {
-                self.count("snapshot installed under open watches");
+            self.record_coverage("snapshots installed");
+            if self.watches.pick_member_watch(self.members[at].id, 0).is_some() {
+                self.record_coverage("snapshot installed under open watches");
             }
         }
-        if self.planted(PlantedBug::SendBeforeSync) {
+        if self.is_bug_planted(PlantedBug::SendBeforeSync) {
             for message in std::mem::take(&mut persist.send_after) {
                 self.send(at, &message)?;
             }
         }
-        if self.planted(PlantedBug::PersistedBeforeSync) {
+        if self.is_bug_planted(PlantedBug::PersistedBeforeSync) {
             let number = persist.number;
             self.schedule(0, at, SimEvent::WrittenEarly { generation, number });
         }
@@ -146,14 +146,14 @@ impl World {
         }
         let mut newest = None;
         loop {
-            let (number, after) = match self.members[at].disk.complete() {
+            let (number, after) = match self.members[at].disk.complete_oldest_write() {
                 Ok(Some(done)) => done,
                 Ok(None) => break,
                 Err(error) => return self.disk_failed(at, &error),
             };
             newest = Some(number);
             let member = &self.members[at];
-            self.oracle.record_synced(member.id, member.disk.synced());
+            self.oracle.record_synced(member.id, member.disk.synced_log());
             self.trace.record(self.now, "written", &[member.id, number]);
             for message in after {
                 if self.members[at].should_crash() {
@@ -175,11 +175,11 @@ impl World {
     /// Crashes the member after a disk error, since the on-disk state is unknown.
     pub(crate) fn disk_failed(&mut self, at: usize, error: &DiskError) -> CheckResult {
         match error {
-            DiskError::Io => self.count("disk errors"),
+            DiskError::Io => self.record_coverage("disk errors"),
             DiskError::NoSpace => {
-                self.count("disk full");
+                self.record_coverage("disk full");
                 if self.is_leader(at) {
-                    self.count("leader stopped by a full disk");
+                    self.record_coverage("leader stopped by a full disk");
                 }
             }
             DiskError::PowerLoss | DiskError::Wal(_) | DiskError::Snapshot(_) | DiskError::ModelMismatch(_) => {
@@ -197,7 +197,7 @@ impl World {
         let corrupted = self.corrupt_outgoing(message);
         let message = corrupted.as_ref().unwrap_or(message);
         self.oracle.check_sent(message)?;
-        if self.is_hidden(message.to) && !message.entries.is_empty() {
+        if self.are_entries_withheld_from(message.to) && !message.entries.is_empty() {
             return Ok(());
         }
         let (from, to) = (self.members[at].id, message.to);
@@ -238,7 +238,7 @@ impl World {
 
     /// Schedules a forwarded write that was definitely not sent to be proposed again.
     fn schedule_repropose(&mut self, at: usize, message: &Message) {
-        self.count("forwarded writes returned");
+        self.record_coverage("forwarded writes returned");
         let (generation, entries) = (self.members[at].generation, message.entries.clone());
         let delay = self.schedule_prng.below(MAX_REPROPOSE_DELAY_US);
         self.schedule(delay, at, SimEvent::Repropose { generation, entries });
@@ -247,7 +247,7 @@ impl World {
     fn compact(&mut self, at: usize, through: u64) -> CheckResult {
         let member = &mut self.members[at];
         member.log.compact(through);
-        let safe = through <= member.disk.synced().snapshot_index();
+        let safe = through <= member.disk.synced_log().snapshot_index();
         // The driver may keep the log longer.
         if safe
             && self.disk_prng.coin()
@@ -255,10 +255,10 @@ impl World {
         {
             return self.disk_failed(at, &error);
         }
-        self.count("compactions");
+        self.record_coverage("compactions");
         require(safe, Invariant::Compaction, || {
             let member = &self.members[at];
-            let snapshot_index = member.disk.synced().snapshot_index();
+            let snapshot_index = member.disk.synced_log().snapshot_index();
             format!(
                 "member {} compacts through {through}, its snapshot is at {snapshot_index}",
                 member.id
@@ -279,7 +279,7 @@ impl World {
     }
 
     pub(crate) fn read(&mut self, at: usize, id: u64) -> CheckResult {
-        if self.planted(PlantedBug::ReadWithoutQuorum) {
+        if self.is_bug_planted(PlantedBug::ReadWithoutQuorum) {
             return self.read_ready(at, RequestId(id));
         }
         self.step(at, Input::QuorumRead { id: RequestId(id) })
@@ -293,7 +293,7 @@ impl World {
             .zip(request)
             .and_then(|(replica, request)| replica.view().get(&request.key, false).ok());
         let result = read_result(node.as_ref());
-        self.count("reads completed");
+        self.record_coverage("reads completed");
         self.complete_request(at, id, Outcome::Completed(self.now, result))
     }
 
@@ -302,7 +302,7 @@ impl World {
             return Ok(());
         }
         let mut id = reply.id;
-        if self.planted(PlantedBug::ReplySwapped) {
+        if self.is_bug_planted(PlantedBug::ReplySwapped) {
             let oldest = self.members[at].pending.iter().find(|id| self.is_write(**id));
             id = oldest.map_or(id, |oldest| RequestId(*oldest));
         }
@@ -314,19 +314,19 @@ impl World {
             Ok(applied) => match applied.event() {
                 Some(event) => {
                     let under = self.members[at].leadership_at_proposal.get(&id.0).copied();
-                    self.cover_write_reply(at, under);
+                    self.record_write_reply_coverage(at, under);
                     self.check_event(id, event)?;
-                    success(event, self.now)
+                    outcome_from_event(event, self.now)
                 }
                 None => return require(false, Invariant::Answer, || format!("{reply:?} has no event")),
             },
             Err(error) => {
                 self.count_error(error);
-                if self.planted(PlantedBug::RetriedByDriver) && *error == ReplyError::TimedOut {
+                if self.is_bug_planted(PlantedBug::RetriedByDriver) && *error == ReplyError::TimedOut {
                     let again = self.workload.duplicate(id.0);
                     self.schedule(0, at, SimEvent::Request { id: again });
                 }
-                failure(error, self.now)
+                outcome_from_error(error, self.now)
             }
         };
         if self.bug_triggers(PlantedBug::ReplyTwice) {
@@ -336,7 +336,7 @@ impl World {
     }
 
     fn count_error(&mut self, error: &ReplyError) {
-        self.count(match error {
+        self.record_coverage(match error {
             ReplyError::Store(_) => "refused by the keyspace",
             ReplyError::NoLeader => "no leader",
             ReplyError::Overloaded => "overloaded",
@@ -356,11 +356,11 @@ impl World {
 
     /// Checks that a reply's event was committed and matches the request.
     fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
-        self.count("writes completed");
+        self.record_coverage("writes completed");
         let known = self.oracle.event(event.index).is_some_and(|known| **known == *event);
         let request = self.workload.request(id.0);
         let value = request.and_then(|request| request.call.value());
-        let written = event.node.value.as_deref().and_then(crate::workload::value_of);
+        let written = event.node.value.as_deref().and_then(crate::workload::decode_value);
         // A refresh keeps the previous value.
         require(known && (event.refresh || value == written), Invariant::Answer, || {
             format!("{request:?} got the response {event:?}")

@@ -137,15 +137,20 @@ impl World {
         for request in self.workload.requests() {
             self.check_response(request)?;
         }
-        let groups: Vec<&'static str> = self.workload.requests().iter().filter_map(group_outcome).collect();
+        let groups: Vec<&'static str> = self
+            .workload
+            .requests()
+            .iter()
+            .filter_map(key_group_coverage_label)
+            .collect();
         for outcome in groups {
-            self.count(outcome);
+            self.record_coverage(outcome);
         }
         let histories = histories(self.workload.requests(), self.oracle.events());
         for (key, ops) in histories {
             match check(&ops) {
-                Verdict::Linearizable => self.count("keys checked"),
-                Verdict::Undecided => self.count("keys undecided"),
+                Verdict::Linearizable => self.record_coverage("keys checked"),
+                Verdict::Undecided => self.record_coverage("keys undecided"),
                 Verdict::Violation => {
                     return require(false, Invariant::Linearizable, || format!("{key}: {ops:?}"));
                 }
@@ -173,7 +178,7 @@ impl World {
                         request.key == event.node.key
                     };
                     let written = event.node.value.as_deref();
-                    key_matches && written.and_then(crate::workload::value_of) == Some(value)
+                    key_matches && written.and_then(crate::workload::decode_value) == Some(value)
                 });
                 require(same && entry.is_some(), Invariant::Answer, || {
                     format!("{request:?} is not what was committed: {event:?}")
@@ -188,7 +193,7 @@ impl World {
 }
 
 /// The coverage label for the outcome of a request on the transactional key group.
-fn group_outcome(request: &Request) -> Option<&'static str> {
+fn key_group_coverage_label(request: &Request) -> Option<&'static str> {
     let done = matches!(request.outcome, Outcome::Completed(_, CallResult::Done { .. }));
     if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {
         Some(if done { "groups written" } else { "groups refused" })

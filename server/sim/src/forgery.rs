@@ -37,7 +37,7 @@ pub(crate) fn complete_torn_batch(bytes: &mut [u8], seed: u32, end: usize, damag
 
 fn read_raw_record(bytes: &[u8], seed: u32, at: usize, damaged: bool) -> Option<RawRecord> {
     if !damaged {
-        let header = Header::at(bytes, seed, at)?;
+        let header = Header::parse_at(bytes, seed, at)?;
         header.data(bytes, seed, at)?;
     }
     let header_bytes = bytes.get(at..at + HEADER_BYTES)?;

@@ -2,7 +2,7 @@
 
 use crate::membership_oracle::MembershipHistory;
 use crate::model::LogState;
-use crate::workload::{GROUP_LEASE, GROUP_MEMBERS, key, value_of};
+use crate::workload::{GROUP_LEASE, GROUP_MEMBERS, decode_value, key};
 use berth_replica::{Change, Entry, Membership, Message, MessageType, Role, Status, membership_change};
 use berth_store::{Action, Command, Event, FIRST_LEVEL, Kind, Store};
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +231,7 @@ impl Oracle {
     }
 
     /// Checks that a restarted member has kept its synced term and commit index.
-    pub(crate) fn started(&mut self, status: &Status) -> CheckResult {
+    pub(crate) fn check_restart(&mut self, status: &Status) -> CheckResult {
         let progress = self.progress.entry(status.id).or_default();
         let kept = status.term >= progress.durable_term && status.commit >= progress.durable_commit;
         require(kept, Invariant::Monotone, || {
@@ -291,7 +291,7 @@ impl Oracle {
 
     fn observe_membership(&mut self, observation: &Observation<'_>) -> CheckResult {
         let (member, applied) = (observation.status.id, observation.status.applied);
-        let (step, expected) = self.history.at(applied).unzip();
+        let (step, expected) = self.history.membership_at(applied).unzip();
         let progress = self.progress.entry(member).or_default();
         // Names and URLs are costly to compare and rarely change, so compare only IDs between full comparisons.
         progress.observations += 1;
@@ -321,7 +321,7 @@ impl Oracle {
 
     /// Compares a member's membership in full with the expected one.
     pub(crate) fn check_membership(&self, member: u64, applied: u64, membership: &Membership) -> CheckResult {
-        let expected = self.history.at(applied).map(|(_, expected)| expected);
+        let expected = self.history.membership_at(applied).map(|(_, expected)| expected);
         require(expected == Some(membership), Invariant::Membership, || {
             format!("member {member} at {applied} ends up with {membership:?}, not {expected:?}")
         })
@@ -399,7 +399,7 @@ impl Oracle {
                 continue;
             };
             if index <= self.committed() {
-                self.compare(member, entry)?;
+                self.check_matches_committed(member, entry)?;
                 continue;
             }
             let quorum = self.history.is_quorum(index, |id| is_synced(id, index, entry.term));
@@ -415,7 +415,7 @@ impl Oracle {
         Ok(())
     }
 
-    fn compare(&self, member: u64, entry: &Entry) -> CheckResult {
+    fn check_matches_committed(&self, member: u64, entry: &Entry) -> CheckResult {
         let known = self.checkpoint(entry.index);
         let same = known.is_some_and(|point| point.term == entry.term && point.fingerprint == fingerprint(entry));
         require(same, Invariant::CommittedPrefix, || {
@@ -466,7 +466,7 @@ impl Oracle {
                 })?;
                 next += 1;
                 self.check_expiry(event, now_us)?;
-                self.expired_later += u64::from(self.outlived_leader(event, entry.term));
+                self.expired_later += u64::from(self.expires_key_from_earlier_term(event, entry.term));
                 self.events.push(Arc::clone(event));
             }
         }
@@ -504,9 +504,9 @@ impl Oracle {
     }
 
     /// Whether the event expires a key that was written in an earlier term.
-    fn outlived_leader(&self, event: &Event, term: u64) -> bool {
+    fn expires_key_from_earlier_term(&self, event: &Event, term: u64) -> bool {
         let expired = event.prev.as_ref().filter(|_| event.action == Action::Expire);
-        let value = expired.and_then(|prev| value_of(prev.value.as_deref()?));
+        let value = expired.and_then(|prev| decode_value(prev.value.as_deref()?));
         let written = value.and_then(|value| self.checkpoint(*self.values.get(&value)?));
         written.is_some_and(|written| written.term < term)
     }
@@ -517,7 +517,7 @@ impl Oracle {
         };
         let due = prev.deadline.is_some_and(|deadline| deadline <= event.cluster_ms);
         require(due, Invariant::EarlyExpiry, || format!("{event:?}"))?;
-        let value = prev.value.as_deref().and_then(value_of);
+        let value = prev.value.as_deref().and_then(decode_value);
         let Some(lease) = value.and_then(|value| self.leases.get(&value)) else {
             return Ok(());
         };
@@ -594,7 +594,7 @@ impl Oracle {
 }
 
 fn written_value(kind: &Kind) -> Option<u64> {
-    value_of(&kind.puts().next()?.value)
+    decode_value(&kind.puts().next()?.value)
 }
 
 /// A hash of the entry's term, data and context.

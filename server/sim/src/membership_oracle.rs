@@ -24,7 +24,7 @@ impl MembershipHistory {
     }
 
     /// The membership as of an applied index, and the index of the entry that produced it.
-    pub(crate) fn at(&self, index: u64) -> Option<(u64, &Membership)> {
+    pub(crate) fn membership_at(&self, index: u64) -> Option<(u64, &Membership)> {
         let later = self.steps.partition_point(|(at, _)| *at <= index);
         let step = self.steps.get(later.checked_sub(1)?);
         step.map(|(at, membership)| (*at, membership))
@@ -106,7 +106,7 @@ mod tests {
         history.commit(5, Some(Change::AddLearner(Member::with_id(4)))).unwrap();
         history.commit(6, Some(Change::Replace { old: 1, new: 4 })).unwrap();
         history.commit(8, None).unwrap();
-        assert!(history.at(7).unwrap().1.is_joint());
+        assert!(history.membership_at(7).unwrap().1.is_joint());
         assert!(history.is_quorum(9, |id| id != 2));
         assert!(!history.is_quorum(9, |id| id > 3));
         assert!(history.newest().unwrap().removed.contains(&1));

@@ -184,14 +184,14 @@ impl Model {
         self.ambiguous_hard_states = possible.into_iter().skip(1).map(|state| state.hard_state).collect();
         self.ambiguous_hard_states.retain(|other| *other != state.hard_state);
         self.ambiguous_hard_states.dedup();
-        self.adopt(state, recovered);
+        self.adopt_recovered_state(state, recovered);
         Ok(())
     }
 
     /// All states, built from `state` plus a prefix of the unsynced writes, that match the recovered state.
     fn matching_states(&self, mut state: LogState, recovered: &Recovered, segment_bytes: u64) -> Vec<LogState> {
         let mut possible = Vec::new();
-        if matches(&state, recovered) {
+        if matches_recovered(&state, recovered) {
             possible.push(state.clone());
         }
         for write in &self.unsynced {
@@ -203,14 +203,14 @@ impl Model {
                 }
             }
             state.write(write.snapshot.as_ref(), &write.entries, write.hard_state.as_ref());
-            if matches(&state, recovered) {
+            if matches_recovered(&state, recovered) {
                 possible.push(state.clone());
             }
         }
         possible
     }
 
-    fn adopt(&mut self, mut state: LogState, recovered: &Recovered) {
+    fn adopt_recovered_state(&mut self, mut state: LogState, recovered: &Recovered) {
         self.unsynced.clear();
         // If the modelled log does not reach the snapshot, the log was reset or older entries were recovered.
         if let Some((meta, _)) = recovered
@@ -253,7 +253,7 @@ pub(crate) fn clear_membership(meta: &mut SnapshotMeta) {
 }
 
 /// Whether `state` matches the recovered state.
-fn matches(state: &LogState, recovered: &Recovered) -> bool {
+fn matches_recovered(state: &LogState, recovered: &Recovered) -> bool {
     let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta);
     let (index, term) = meta.map_or((0, 0), |meta| (meta.index, meta.term));
     let mut hard_state = state.hard_state.clone();
@@ -281,14 +281,14 @@ fn matches_partial_write(state: &mut LogState, write: &Write, recovered: &Recove
     });
     let mut partial = state.clone();
     partial.write(None, &[], early.as_ref());
-    if matches(&partial, recovered) {
+    if matches_recovered(&partial, recovered) {
         *state = partial;
         return true;
     }
     for end in 1..=write.entries.len() {
         let mut partial = state.clone();
         partial.write(write.snapshot.as_ref(), &write.entries[..end], early.as_ref());
-        if matches(&partial, recovered) {
+        if matches_recovered(&partial, recovered) {
             *state = partial;
             return true;
         }

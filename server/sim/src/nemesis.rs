@@ -2,11 +2,11 @@
 
 use crate::faults::Fault;
 use crate::invariants::CheckResult;
-use crate::network::{ring, split};
+use crate::network::{non_neighbour_links, partition_links};
 use crate::prng::Prng;
 use crate::watches::Watch;
 use crate::workload::{Outcome, key};
-use crate::world::{REQUEST_US, SimEvent, World};
+use crate::world::{MAX_REQUEST_LATENCY_US, SimEvent, World};
 use berth_replica::{Input, Role};
 
 /// Maximum open watches, to keep runs short.
@@ -14,11 +14,11 @@ const MAX_WATCHES: usize = 24;
 /// Typical duration of a partition or of heavy packet loss; an election during it takes one to three seconds.
 pub(crate) const PARTITION_US: u64 = 2_500_000;
 /// A pause or a slow disk lasts at most this long.
-const SLOW_US: u64 = 3_000_000;
+const MAX_SLOWDOWN_DURATION_US: u64 = 3_000_000;
 /// Maximum slowdown factor of a slow disk.
-const MAX_SLOWNESS: u64 = 30;
+const MAX_DISK_SLOWDOWN_FACTOR: u64 = 30;
 /// Maximum file operations before an injected disk error.
-const FAILURE_STEPS: u64 = 40;
+const MAX_FILE_OPS_BEFORE_ERROR: u64 = 40;
 /// Maximum effects that a member executes before a scheduled crash.
 const MAX_EFFECTS_BEFORE_CRASH: u64 = 60;
 
@@ -31,8 +31,8 @@ impl World {
         let gap = self.workload.gap_us;
         let delay = self.workload.prng().below(2 * gap);
         self.schedule(delay, 0, SimEvent::Clients);
-        for _ in 0..self.workload.burst() {
-            let at = self.any_member();
+        for _ in 0..self.workload.next_burst_size() {
+            let at = self.random_member();
             let id = self.workload.random_request(self.members[at].id, self.now);
             self.record_ttl(id);
             if self.reduction.includes_request(id) {
@@ -72,24 +72,24 @@ impl World {
         let id = self.workload.random_group_request(self.members[at].id, self.now);
         self.record_ttl(id);
         if self.reduction.includes_request(id) {
-            let delay = self.workload.group_prng().below(REQUEST_US);
+            let delay = self.workload.group_prng().below(MAX_REQUEST_LATENCY_US);
             self.schedule(delay, at, SimEvent::Request { id });
         } else {
             self.workload.finish(id, Outcome::Rejected);
         }
     }
 
-    fn any_member(&mut self) -> usize {
+    fn random_member(&mut self) -> usize {
         let count = self.members.len() as u64;
         usize::try_from(self.workload.prng().below(count)).unwrap_or(0)
     }
 
     fn watch(&mut self) -> CheckResult {
-        let at = self.any_member();
-        self.watch_at(at)
+        let at = self.random_member();
+        self.open_watch_on_member(at)
     }
 
-    pub(crate) fn watch_at(&mut self, at: usize) -> CheckResult {
+    pub(crate) fn open_watch_on_member(&mut self, at: usize) -> CheckResult {
         let member = &self.members[at];
         let (true, id) = (self.watches.len() < MAX_WATCHES, member.id) else {
             return Ok(());
@@ -119,9 +119,9 @@ impl World {
         let key = key(path);
         let watch = Watch::new(id, key.clone(), recursive, stream, since);
         let id = self.watches.add(watch);
-        self.count("watches");
+        self.record_coverage("watches");
         if self.members[at].disk.is_installing_snapshot() {
-            self.count("watch opened while a snapshot is installed");
+            self.record_coverage("watch opened while a snapshot is installed");
         }
         self.trace.record(self.now, "watch", &[id.0]);
         self.step(
@@ -137,9 +137,9 @@ impl World {
     }
 
     fn unwatch(&mut self) -> CheckResult {
-        let at = self.any_member();
+        let at = self.random_member();
         let draw = self.workload.prng().next_u64();
-        let Some(id) = self.watches.nth_of(self.members[at].id, draw) else {
+        let Some(id) = self.watches.pick_member_watch(self.members[at].id, draw) else {
             return Ok(());
         };
         // An unflushed batch may still produce events for the watch.
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Injects one fault and schedules the next.
-    pub(crate) fn fault(&mut self) -> CheckResult {
+    pub(crate) fn inject_fault(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl World {
         let at = usize::try_from(self.fault_prng.below(count)).unwrap_or(0);
         self.trace
             .record(self.now, "fault", &[fault as u64, self.members[at].id]);
-        self.count(fault.label());
+        self.record_coverage(fault.label());
         match fault {
             Fault::Crash if self.fault_prng.coin() => self.crash(at),
             // Crash during the next write.
@@ -184,22 +184,22 @@ impl World {
             }
             Fault::DiskError | Fault::FullDisk | Fault::Rot => self.inject_disk_fault(at, fault),
             Fault::HandOver => {
-                self.count("leadership transferred");
+                self.record_coverage("leadership transferred");
                 if self.network.has_fault() {
-                    self.count("leadership transfer during a network fault");
+                    self.record_coverage("leadership transfer during a network fault");
                 }
                 return self.step(at, Input::TransferLeader { to: None });
             }
             Fault::Pause => {
-                let end = self.now + self.fault_prng.below(SLOW_US);
+                let end = self.now + self.fault_prng.below(MAX_SLOWDOWN_DURATION_US);
                 self.members[at].paused_until = end.min(self.faults.load_us);
-                self.count("pauses");
+                self.record_coverage("pauses");
             }
             Fault::SlowDisk => {
-                self.members[at].slowness = self.fault_prng.between(2, MAX_SLOWNESS);
-                let duration = self.fault_prng.below(SLOW_US);
+                self.members[at].slowness = self.fault_prng.between(2, MAX_DISK_SLOWDOWN_FACTOR);
+                let duration = self.fault_prng.below(MAX_SLOWDOWN_DURATION_US);
                 self.schedule(duration, at, SimEvent::SlowDiskEnds);
-                self.count("slow disks");
+                self.record_coverage("slow disks");
             }
         }
         Ok(())
@@ -207,32 +207,32 @@ impl World {
 
     fn inject_disk_fault(&mut self, at: usize, fault: Fault) {
         if fault == Fault::DiskError {
-            let steps = self.fault_prng.below(FAILURE_STEPS);
+            let steps = self.fault_prng.below(MAX_FILE_OPS_BEFORE_ERROR);
             self.members[at].disk.fail_after(Some(steps));
         } else if fault == Fault::FullDisk {
             if self.is_leader(at) {
-                self.count("disk full at a leader");
+                self.record_coverage("disk full at a leader");
             }
             self.members[at].disk.set_full(true);
             let duration = self.fault_prng.long_tailed(PARTITION_US);
             self.schedule(duration, at, SimEvent::FullDiskEnds);
-            self.count("full disks");
+            self.record_coverage("full disks");
         } else if self.members[at].is_up() {
             self.crash(at);
             self.members[at].disk.flip_random_bit(&mut self.fault_prng);
-            self.count("bits changed");
+            self.record_coverage("bits changed");
         }
     }
 
     /// Crashes all members.
     pub(crate) fn power_cut(&mut self) {
-        self.count("power cuts");
+        self.record_coverage("power cuts");
         (0..self.members.len()).for_each(|at| self.crash(at));
     }
 
     /// Partitions this member from all others for a while.
     pub(crate) fn isolate(&mut self, id: u64) {
-        let links = split(&self.ids(), &[id]);
+        let links = partition_links(&self.ids(), &[id]);
         self.network.block(links);
         let duration = self.fault_prng.long_tailed(PARTITION_US);
         self.schedule(duration, 0, SimEvent::NetworkHeals);
@@ -246,7 +246,7 @@ impl World {
                     let status = member.replica.as_ref().map(|replica| replica.status());
                     status.is_some_and(|status| status.role == Role::Leader)
                 });
-                split(&ids, &leader.map(|member| member.id).into_iter().collect::<Vec<_>>())
+                partition_links(&ids, &leader.map(|member| member.id).into_iter().collect::<Vec<_>>())
             }
             Fault::OneWay => {
                 let pairs = ids.iter().flat_map(|a| ids.iter().map(move |b| (*a, *b)));
@@ -255,9 +255,9 @@ impl World {
             }
             Fault::Partition => {
                 let side: Vec<u64> = ids.iter().copied().filter(|_| self.fault_prng.coin()).collect();
-                split(&ids, &side)
+                partition_links(&ids, &side)
             }
-            Fault::Ring => ring(&ids),
+            Fault::Ring => non_neighbour_links(&ids),
             Fault::Clog => {
                 let from = self.fault_prng.pick(&ids);
                 let to = self.fault_prng.pick(&ids);
@@ -279,7 +279,7 @@ impl World {
             }
         };
         self.network.block(links);
-        self.count("network faults");
+        self.record_coverage("network faults");
         self.inject_on_network_fault();
         let duration = self.fault_prng.long_tailed(PARTITION_US);
         self.schedule(duration, 0, SimEvent::NetworkHeals);

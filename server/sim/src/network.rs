@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 const MAX_DUPLICATE_DELAY_US: u64 = 6_000_000;
 
 /// Extra latency of a clogged link: longer than an election timeout, so later messages overtake.
-const CLOG_US: u64 = 2_500_000;
+const CLOGGED_LINK_DELAY_US: u64 = 2_500_000;
 
 /// Typical duration of a snapshot transfer without faults; short enough that even the slowest finishes before
 /// a dependent request times out.
@@ -66,12 +66,12 @@ impl Network {
             self.drop
         };
         let mut arrivals = [None, None];
-        if !self.prng.chance(lost) && !self.blocks(from, to) {
+        if !self.prng.chance(lost) && !self.is_link_blocked(from, to) {
             let clogged = self.clogged == Some((from, to));
-            let clog = if clogged { CLOG_US } else { 0 };
+            let clog = if clogged { CLOGGED_LINK_DELAY_US } else { 0 };
             arrivals[0] = Some(clog + self.prng.long_tailed(self.delay_us));
         }
-        if self.prng.chance(self.duplicate) && !self.blocks(from, to) {
+        if self.prng.chance(self.duplicate) && !self.is_link_blocked(from, to) {
             arrivals[1] = Some(self.prng.below(MAX_DUPLICATE_DELAY_US));
         }
         arrivals
@@ -88,16 +88,16 @@ impl Network {
     pub(crate) fn transfer(&mut self, from: u64, to: u64) -> Transfer {
         let duration = self.extra_transfer_us + self.prng.long_tailed(self.transfer_us);
         let back = self.prng.long_tailed(self.delay_us);
-        let cut = self.prng.chance(self.transfer_loss) || self.blocks(from, to);
+        let cut = self.prng.chance(self.transfer_loss) || self.is_link_blocked(from, to);
         // The connection can also break after all data has arrived; the sender then still sees a failure.
-        let arrives = !cut || !self.blocks(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
+        let arrives = !cut || !self.is_link_blocked(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
         Transfer {
             arrival: arrives.then_some(duration),
             report: (duration + back, !cut),
         }
     }
 
-    pub(crate) fn blocks(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn is_link_blocked(&self, from: u64, to: u64) -> bool {
         self.blocked.contains(&(from, to))
     }
 
@@ -140,7 +140,7 @@ impl Network {
 }
 
 /// Every link, in both directions, between one side and the rest.
-pub(crate) fn split(members: &[u64], side: &[u64]) -> Vec<(u64, u64)> {
+pub(crate) fn partition_links(members: &[u64], side: &[u64]) -> Vec<(u64, u64)> {
     let mut links = Vec::new();
     for a in members {
         for b in members {
@@ -153,7 +153,7 @@ pub(crate) fn split(members: &[u64], side: &[u64]) -> Vec<(u64, u64)> {
 }
 
 /// Every link but those between neighbours in a ring.
-pub(crate) fn ring(members: &[u64]) -> Vec<(u64, u64)> {
+pub(crate) fn non_neighbour_links(members: &[u64]) -> Vec<(u64, u64)> {
     let count = members.len();
     let mut links = Vec::new();
     for (a, from) in members.iter().enumerate() {
@@ -169,7 +169,7 @@ pub(crate) fn ring(members: &[u64]) -> Vec<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Network, split};
+    use super::{Network, partition_links};
     use crate::faults::Faults;
     use crate::prng::Prng;
     use crate::reduction::Reduction;
@@ -178,7 +178,7 @@ mod tests {
     fn blocked_links_drop_everything_until_healed() {
         let faults = Faults::random(&mut Prng::new(3, "faults"), 3, &Reduction::default());
         let mut network = Network::new(3, &faults);
-        network.block(split(&[1, 2, 3], &[1]));
+        network.block(partition_links(&[1, 2, 3], &[1]));
         let lost = |arrivals: [Option<u64>; 2]| arrivals == [None, None];
         assert!((0..100).all(|_| lost(network.send(1, 2)) && lost(network.send(3, 1))));
         assert!((0..100).all(|_| network.transfer(1, 3).arrival.is_none()));

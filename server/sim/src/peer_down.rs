@@ -37,7 +37,7 @@ impl World {
         let peer = self.members[at].id;
         for other in (0..self.members.len()).filter(|other| *other != at) {
             let id = self.members[other].id;
-            let reached = !self.network.blocks(peer, id) && !self.network.blocks(id, peer);
+            let reached = !self.network.is_link_blocked(peer, id) && !self.network.is_link_blocked(id, peer);
             if self.peer_down.enabled && reached {
                 self.schedule_peer_down(other, peer);
             }
@@ -60,7 +60,7 @@ impl World {
         let Some(leader) = (0..self.members.len()).find(|at| self.is_leader(*at)) else {
             return;
         };
-        self.count("live leader reported as down");
+        self.record_coverage("live leader reported as down");
         let all = self.peer_down.prng.below(4) == 0;
         for other in (0..self.members.len()).filter(|other| *other != leader) {
             if all || self.peer_down.prng.coin() {

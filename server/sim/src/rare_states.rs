@@ -60,64 +60,64 @@ impl World {
         self.status_at(at).map_or((0, 0), |status| (status.term, status.leader))
     }
 
-    pub(crate) fn cover_start(&mut self, churn: bool) {
-        self.count(match self.members.len() {
+    pub(crate) fn record_start_coverage(&mut self, churn: bool) {
+        self.record_coverage(match self.members.len() {
             1 => "one member",
             5 => "five members",
             _ => "three members",
         });
         if churn {
-            self.count("membership churn");
+            self.record_coverage("membership churn");
         }
         if self.faults.drift_ppm > 0 {
-            self.count("clocks drift");
+            self.record_coverage("clocks drift");
         }
     }
 
     /// Records coverage for a member that is about to crash.
-    pub(crate) fn cover_crash(&mut self, at: usize) {
+    pub(crate) fn record_crash_coverage(&mut self, at: usize) {
         if self.is_leader(at) {
-            self.count("crash of a leader");
+            self.record_coverage("crash of a leader");
         }
         let replica = self.members[at].replica.as_ref();
         if replica.is_some_and(|replica| replica.membership().is_joint()) {
-            self.count("crash during joint consensus");
+            self.record_coverage("crash during joint consensus");
         }
         if self.members[at].disk.is_installing_snapshot() {
-            self.count("crash while a snapshot is installed");
+            self.record_coverage("crash while a snapshot is installed");
         }
         if self.members[at].disk.is_saving_snapshot() {
-            self.count("crash while a snapshot is saved");
+            self.record_coverage("crash while a snapshot is saved");
         }
     }
 
     /// Records coverage for the writes torn by a crash.
-    pub(crate) fn cover_torn_writes(&mut self, at: usize) {
+    pub(crate) fn record_torn_write_coverage(&mut self, at: usize) {
         for (label, times) in self.members[at].disk.take_torn_writes() {
             *self.coverage.entry(label).or_default() += times;
         }
     }
 
     /// Records coverage for a requested membership change.
-    pub(crate) fn cover_change_request(&mut self, at: usize, change: &Change) {
+    pub(crate) fn record_change_request_coverage(&mut self, at: usize, change: &Change) {
         if self.is_leader(at)
             && *change
                 == (Change::Remove {
                     id: self.members[at].id,
                 })
         {
-            self.count("leader removed through itself");
+            self.record_coverage("leader removed through itself");
         }
     }
 
     /// Records coverage for an applied membership change.
-    pub(crate) fn cover_applied_change(&mut self, change: &Change) {
+    pub(crate) fn record_applied_change_coverage(&mut self, change: &Change) {
         match change {
             Change::Promote { .. } | Change::Replace { .. } if self.network.has_fault() => {
-                self.count("learner promoted during a network fault");
+                self.record_coverage("learner promoted during a network fault");
             }
             Change::Remove { id } if self.network.has_blocked_link_from(*id) => {
-                self.count("member removed while cut off")
+                self.record_coverage("member removed while cut off")
             }
             Change::AddLearner(_)
             | Change::Promote { .. }
@@ -128,10 +128,10 @@ impl World {
     }
 
     /// Records coverage if the leader changed between proposing a write and replying to it.
-    pub(crate) fn cover_write_reply(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
+    pub(crate) fn record_write_reply_coverage(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
         let now = self.term_and_leader(at);
         if at_proposal.is_some_and(|(term, leader)| leader != 0 && term < now.0 && leader != now.1) {
-            self.count("write completed under another leader");
+            self.record_coverage("write completed under another leader");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::world::{SimEvent, World};
 use berth_replica::{Replica, ReplicaConfig};
 
 /// Typical downtime of a crashed member.
-const RESTART_US: u64 = 600_000;
+const TYPICAL_DOWNTIME_US: u64 = 600_000;
 
 impl World {
     /// Starts every member that is down and belongs to the cluster, or may do so.
@@ -39,7 +39,7 @@ impl World {
         let power_loss = !self.faults_stopped && prng.chance(self.faults.recovery_cut);
         let recovered = member.disk.recover(&mut prng, power_loss);
         if member.disk.take_corruption_detected() {
-            self.count("damage refused");
+            self.record_coverage("damage refused");
         }
         let recovered = match recovered {
             Ok(recovered) => recovered,
@@ -59,8 +59,8 @@ impl World {
         };
         let replica =
             Replica::new(config, recovered).map_err(|error| broken(format!("member {}: {error}", member.id)))?;
-        self.oracle.started(&replica.status())?;
-        member.log = member.disk.synced().clone();
+        self.oracle.check_restart(&replica.status())?;
+        member.log = member.disk.synced_log().clone();
         member.clock = Clock::random(&mut self.clock_prng, self.faults.drift_ppm, self.now);
         member.replica = Some(replica);
         member.expiry_paused = false;
@@ -76,10 +76,10 @@ impl World {
         let (id, generation) = (member.id, member.generation);
         let mode = CrashMode::random(prng);
         member.disk.crash(prng, mode);
-        self.cover_torn_writes(at);
-        let delay = prng.long_tailed(RESTART_US);
+        self.record_torn_write_coverage(at);
+        let delay = prng.long_tailed(TYPICAL_DOWNTIME_US);
         self.trace.record(self.now, "start fails", &[id, generation]);
-        self.count("recoveries cut");
+        self.record_coverage("recoveries cut");
         self.schedule(delay, at, SimEvent::Start { generation });
     }
 
@@ -88,7 +88,7 @@ impl World {
         if !self.members[at].is_up() {
             return;
         }
-        self.cover_crash(at);
+        self.record_crash_coverage(at);
         let member = &mut self.members[at];
         member.replica = None;
         member.crash_countdown = None;
@@ -100,7 +100,7 @@ impl World {
         let mut prng = Prng::new(self.seed, &format!("crash {id} {generation}"));
         let mode = CrashMode::random(&mut prng);
         member.disk.crash(&mut prng, mode);
-        self.cover_torn_writes(at);
+        self.record_torn_write_coverage(at);
         let member = &mut self.members[at];
         member.leadership_at_proposal.clear();
         let pending = std::mem::take(&mut member.pending);
@@ -119,10 +119,10 @@ impl World {
             Some(_) | None => {}
         }
         self.trace.record(self.now, "crash", &[id, generation]);
-        self.count("crashes");
+        self.record_coverage("crashes");
         self.broadcast_peer_down(at);
         if !self.faults_stopped {
-            let delay = prng.long_tailed(RESTART_US);
+            let delay = prng.long_tailed(TYPICAL_DOWNTIME_US);
             self.schedule(delay, at, SimEvent::Start { generation });
         }
     }

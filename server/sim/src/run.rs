@@ -11,13 +11,13 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A healed cluster must elect a leader within this time: two maximum election timeouts plus some message delays.
-const ELECTION_US: u64 = 5_000_000;
+const ELECTION_DEADLINE_US: u64 = 5_000_000;
 /// If at least this many terms passed with split votes, the election deadline is doubled.
-const SPLIT_TERMS: u64 = 2;
+const SPLIT_VOTE_TERM_THRESHOLD: u64 = 2;
 /// A healed cluster must complete a write or read within this time.
 const RESPONSE_TIMEOUT_US: u64 = 1_500_000;
 /// Longer than the maximum TTL plus the time to detect expiry.
-const EXPIRY_US: u64 = (crate::workload::MAX_TTL + 2) * 1_000_000;
+const KEY_EXPIRY_WAIT_US: u64 = (crate::workload::MAX_TTL + 2) * 1_000_000;
 
 /// The options of a simulation run.
 #[derive(Clone, Debug)]
@@ -175,16 +175,16 @@ fn check_liveness(world: &mut World) -> CheckResult {
     let quiet = world.quiescent_at();
     world.run_until(quiet)?;
     let before = world.highest_term();
-    world.run_until(quiet + ELECTION_US)?;
-    if world.check_elected().is_err() && world.highest_term() >= before + SPLIT_TERMS {
+    world.run_until(quiet + ELECTION_DEADLINE_US)?;
+    if world.check_elected().is_err() && world.highest_term() >= before + SPLIT_VOTE_TERM_THRESHOLD {
         // The elections ended in split votes.
-        world.count("elections split");
-        world.run_until(quiet + 2 * ELECTION_US)?;
+        world.record_coverage("elections split");
+        world.run_until(quiet + 2 * ELECTION_DEADLINE_US)?;
     }
     world.check_elected()?;
     // Requests from the fault phase may still fill the pending queues.
     let request_timeout = world.limits.request_timeout_ms * 1_000 * 11 / 10;
-    let drained_at = quiet + ELECTION_US.max(request_timeout).max(EXPIRY_US);
+    let drained_at = quiet + ELECTION_DEADLINE_US.max(request_timeout).max(KEY_EXPIRY_WAIT_US);
     world.run_until(drained_at.max(world.now))?;
     let probes = world.probe()?;
     let until = world.now + RESPONSE_TIMEOUT_US;

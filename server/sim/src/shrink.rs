@@ -30,7 +30,7 @@ pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)
     shrinker.shorten_load();
     shrinker.drop_faults();
     shrinker.disable_features();
-    shrinker.thin();
+    shrinker.reduce_requests();
     shrinker.shorten_load();
     let Shrinker { best, failure, .. } = shrinker;
     Some((best, failure))
@@ -110,7 +110,7 @@ impl Shrinker {
     }
 
     /// Reduces the number of requests.
-    fn thin(&mut self) {
+    fn reduce_requests(&mut self) {
         let mut thin = 64;
         while thin > 1 && !self.try_without(|reduction| reduction.request_stride = thin) {
             thin /= 2;

@@ -98,7 +98,7 @@ struct UnsyncedWrite {
 }
 
 /// How a crash tore a write.
-enum Torn {
+enum TornWriteKind {
     /// The write survived completely or not at all.
     Not,
     /// The write survived up to this byte.
@@ -108,7 +108,7 @@ enum Torn {
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct FileContent {
     /// The contents visible to readers, including unsynced writes.
     visible: Vec<u8>,
     durable: Vec<u8>,
@@ -147,7 +147,7 @@ impl DirOp {
 
 #[derive(Debug)]
 pub(crate) struct DiskContent {
-    files: BTreeMap<u64, Content>,
+    files: BTreeMap<u64, FileContent>,
     names: BTreeMap<PathBuf, u64>,
     durable: BTreeMap<PathBuf, u64>,
     unsynced: Vec<(u64, DirOp)>,
@@ -226,7 +226,7 @@ impl DiskContent {
         Ok(())
     }
 
-    fn content(&mut self, file: u64) -> Result<&mut Content, DiskError> {
+    fn content(&mut self, file: u64) -> Result<&mut FileContent, DiskError> {
         self.files.get_mut(&file).ok_or(DiskError::Io)
     }
 
@@ -282,9 +282,9 @@ impl DiskContent {
                 let torn = content.apply_surviving(&change, mode, crash_point, prng, self.tear_at_boundaries);
                 let path = paths.get(file).copied();
                 let label = match torn {
-                    Torn::Not => None,
-                    Torn::After(kept) => torn_writes::prefix_label(path, &change.bytes, kept),
-                    Torn::Sectors => Some(torn_writes::sectors_label(path)),
+                    TornWriteKind::Not => None,
+                    TornWriteKind::After(kept) => torn_writes::prefix_label(path, &change.bytes, kept),
+                    TornWriteKind::Sectors => Some(torn_writes::sectors_label(path)),
                 };
                 if let Some(label) = label {
                     *self.torn_writes.entry(label).or_default() += 1;
@@ -329,7 +329,7 @@ impl DiskContent {
     }
 
     /// Planted bug: replaces a file's contents.
-    pub(crate) fn forge(&mut self, path: &Path, bytes: Vec<u8>) {
+    pub(crate) fn overwrite_file(&mut self, path: &Path, bytes: Vec<u8>) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
             content.visible.clone_from(&bytes);
@@ -346,7 +346,7 @@ impl DiskContent {
     }
 }
 
-impl Content {
+impl FileContent {
     fn write_durable(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         if end > self.durable.len() {
@@ -363,7 +363,7 @@ impl Content {
         crash_point: u64,
         prng: &mut Prng,
         at_boundary: bool,
-    ) -> Torn {
+    ) -> TornWriteKind {
         match mode {
             CrashMode::KeepAll => self.write_durable(change.offset, &change.bytes),
             CrashMode::LoseAll => {}
@@ -375,7 +375,7 @@ impl Content {
                     kept = torn_writes::end_of_record(&change.bytes, kept);
                 }
                 self.write_durable(change.offset, &change.bytes[..kept]);
-                return Torn::After(kept);
+                return TornWriteKind::After(kept);
             }
             CrashMode::KeepPrefix => {}
             CrashMode::KeepRandomSectors => {
@@ -390,11 +390,11 @@ impl Content {
                     at = end;
                 }
                 if kept > 0 && kept < change.bytes.len() {
-                    return Torn::Sectors;
+                    return TornWriteKind::Sectors;
                 }
             }
         }
-        Torn::Not
+        TornWriteKind::Not
     }
 }
 
@@ -436,7 +436,7 @@ impl Files for SimFs {
         }
         disk.next_file += 1;
         let file = disk.next_file;
-        disk.files.insert(file, Content::default());
+        disk.files.insert(file, FileContent::default());
         disk.apply_dir_op(DirOp::Link(path.to_path_buf(), file));
         Ok(file)
     }

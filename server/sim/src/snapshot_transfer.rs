@@ -13,33 +13,33 @@ impl World {
         let (from, to) = (self.members[at].id, message.to);
         let generation = self.members[at].generation;
         let position = (message.term, index);
-        self.count("snapshots sent");
+        self.record_coverage("snapshots sent");
         self.trace.record(self.now, "send snapshot", &[from, to]);
         let transfer = self.network.transfer(from, to);
         if transfer.arrival.is_none() {
-            self.count("snapshot lost in transit");
+            self.record_coverage("snapshot lost in transit");
         }
         let report_at = self.now + transfer.report.0;
         let sending = &mut self.members[at].snapshot_transfers;
         sending.retain(|_, until| *until > self.now);
         sending.insert(to, report_at);
         if sending.len() > 1 {
-            self.count("two snapshots in transit at once");
+            self.record_coverage("two snapshots in transit at once");
         }
         let receiver = self.members.iter().position(|member| member.id == to);
-        let hidden = self.is_hidden(to);
+        let hidden = self.are_entries_withheld_from(to);
         if let (Some(after), Some(receiver), false) = (transfer.arrival, receiver, hidden) {
             let mut store = round_trip(store).map_err(|error| Violation {
                 invariant: Invariant::State,
                 detail: format!("a snapshot does not survive an encoding round trip: {error}"),
             })?;
-            if self.planted(PlantedBug::SnapshotAltered) {
+            if self.is_bug_planted(PlantedBug::SnapshotAltered) {
                 let _moved = store.apply(&Kind::Bump.into());
             }
             let (message, store) = (Box::new(message), Box::new(store));
             self.schedule(after, receiver, SimEvent::Snapshot { message, store });
         }
-        if !self.planted(PlantedBug::SnapshotReportLost) {
+        if !self.is_bug_planted(PlantedBug::SnapshotReportLost) {
             let (after, delivered) = transfer.report;
             let sent = SimEvent::SnapshotSent {
                 generation,
@@ -77,9 +77,9 @@ impl World {
             member.disk.save_snapshot()
         };
         match saved {
-            Ok(()) => self.count("snapshots saved"),
+            Ok(()) => self.record_coverage("snapshots saved"),
             Err(DiskError::NoSpace) => {
-                self.count("snapshots failed");
+                self.record_coverage("snapshots failed");
                 return self.step(at, Input::SnapshotFailed { index });
             }
             Err(error) => return self.disk_failed(at, &error),

@@ -47,7 +47,7 @@ impl SnapshotFiles {
             } else {
                 retained.extend(
                     path.file_name()
-                        .and_then(|name| RetainedSnapshots::position(name.to_str()?)),
+                        .and_then(|name| RetainedSnapshots::parse_name(name.to_str()?)),
                 );
             }
         }
@@ -86,8 +86,8 @@ impl SnapshotFiles {
     }
 
     /// The first log index to retain.
-    pub(crate) fn keep_from(&self) -> u64 {
-        self.retained.borrow().keep_from()
+    pub(crate) fn first_index_to_keep(&self) -> u64 {
+        self.retained.borrow().first_index_to_keep()
     }
 
     /// Mutable access to the snapshots' metadata, for planted bugs.
@@ -143,7 +143,7 @@ impl SavedSnapshots for SnapshotFiles {
 }
 
 fn snapshot_path(position: Position) -> PathBuf {
-    Path::new(DIR).join(RetainedSnapshots::name(position))
+    Path::new(DIR).join(RetainedSnapshots::format_name(position))
 }
 
 /// The contents of a placeholder snapshot file, all derived from its number.

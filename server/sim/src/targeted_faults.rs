@@ -107,13 +107,13 @@ impl World {
             member.clock.set_back(back);
             let duration = member.clock.to_sim_us(back);
             member.clock_behind_until = member.clock_behind_until.max(self.now) + duration;
-            self.count("clock set back");
+            self.record_coverage("clock set back");
         }
         let leader = (0..self.members.len()).find(|at| self.is_leader(*at));
         if let Some(at) = leader
             && self.should_inject(TargetedFault::LeaderDisk)
         {
-            self.count("disk full at a leader");
+            self.record_coverage("disk full at a leader");
             self.members[at].disk.set_full(true);
             let duration = self.targeted_faults.prng.long_tailed(PARTITION_US);
             self.schedule(duration, at, SimEvent::FullDiskEnds);
@@ -126,10 +126,9 @@ impl World {
             return;
         };
         let leader = self.members[leader].id;
-        let target = self
-            .members
-            .iter()
-            .position(|member| self.network.blocks(leader, member.id) && !self.network.blocks(member.id, leader));
+        let target = self.members.iter().position(|member| {
+            self.network.is_link_blocked(leader, member.id) && !self.network.is_link_blocked(member.id, leader)
+        });
         let enabled = !self.faults_stopped && self.targeted_faults.enabled.contains(&TargetedFault::OneWayWrites);
         let Some(at) = target.filter(|_| enabled) else {
             return;

@@ -18,7 +18,7 @@ pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Op
     }
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => Some("torn: a temporary segment"),
-        Some(path) if wal::number(path).is_some() => Some(batch_label(bytes, kept)),
+        Some(path) if wal::parse_segment_number(path).is_some() => Some(batch_label(bytes, kept)),
         Some(_) => Some("torn: a snapshot"),
         None => Some("torn: a file without a name"),
     }
@@ -28,7 +28,7 @@ pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Op
 pub(crate) fn sectors_label(path: Option<&Path>) -> &'static str {
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a temporary segment",
-        Some(path) if wal::number(path).is_some() => "torn: sectors of a batch",
+        Some(path) if wal::parse_segment_number(path).is_some() => "torn: sectors of a batch",
         Some(_) => "torn: sectors of a snapshot",
         None => "torn: sectors of a file without a name",
     }

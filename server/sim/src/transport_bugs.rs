@@ -8,7 +8,7 @@ impl World {
     /// Returns a corrupted version of an outgoing message if a planted bug applies.
     pub(crate) fn corrupt_outgoing(&self, message: &Message) -> Option<Message> {
         let refused = message.get_msg_type() == MessageType::MsgRequestVoteResponse && message.reject;
-        (refused && self.planted(PlantedBug::VoteGivenTwice)).then(|| Message {
+        (refused && self.is_bug_planted(PlantedBug::VoteGivenTwice)).then(|| Message {
             reject: false,
             ..message.clone()
         })
@@ -21,16 +21,16 @@ impl World {
         }
         let kind = message.get_msg_type();
         let vote = kind == MessageType::MsgRequestVoteResponse;
-        if vote && self.planted(PlantedBug::RefusalTakenForVote) {
+        if vote && self.is_bug_planted(PlantedBug::RefusalTakenForVote) {
             message.reject = false;
         }
-        (!vote || !self.planted(PlantedBug::VotesLost)).then_some(message)
+        (!vote || !self.is_bug_planted(PlantedBug::VotesLost)).then_some(message)
     }
 
     /// Whether a planted bug keeps entries from reaching this member.
-    pub(crate) fn is_hidden(&self, id: u64) -> bool {
+    pub(crate) fn are_entries_withheld_from(&self, id: u64) -> bool {
         self.faults_stopped
-            && self.planted(PlantedBug::MemberHidden)
+            && self.is_bug_planted(PlantedBug::MemberHidden)
             && self.members.last().is_some_and(|last| last.id == id)
     }
 }

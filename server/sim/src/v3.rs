@@ -2,13 +2,14 @@
 //! all keys per member. Responses are recorded in a history that [`berth_checker::v3`] checks at the end.
 
 use crate::checker::v3::{
-    Call, CallOutcome, Cell, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN,
+    Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse, Rule,
+    ValueAndRevision,
 };
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
-use crate::workload::{Outcome, failure};
-use crate::world::{REQUEST_US, SimEvent, World};
+use crate::workload::{Outcome, outcome_from_error};
+use crate::world::{MAX_REQUEST_LATENCY_US, SimEvent, World};
 use berth_etcd3::Bytes;
 use berth_etcd3::kv::{
     Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -30,7 +31,7 @@ const MAX_REQUEST_INTERVAL_US: u64 = 60_000;
 const TTL_US: u64 = 1_000_000;
 const RENEWED_LEASES: u64 = 6;
 /// Rounding tolerance: clocks are read in whole milliseconds, at the end of a batch.
-const SLACK_US: u64 = 5_000;
+const CLOCK_ROUNDING_TOLERANCE_US: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug)]
 enum ClientOp {
@@ -141,7 +142,7 @@ impl World {
         let id = FIRST_ID + clients.ops.len() as u64;
         clients.ops.push((op, self.now));
         let at = usize::try_from(clients.prng.below(self.members.len() as u64)).unwrap_or(0);
-        let latency = clients.prng.below(REQUEST_US);
+        let latency = clients.prng.below(MAX_REQUEST_LATENCY_US);
         self.schedule(latency, at, SimEvent::V3Request { id });
     }
 
@@ -160,7 +161,7 @@ impl World {
                     key,
                     call: Call::Swap(expected, value),
                     ..
-                } => V3Write::Txn(swap(key, expected, value)),
+                } => V3Write::Txn(compare_and_swap_txn(key, expected, value)),
                 RecordedCall { call: Call::Get, .. } if self.plant == Some(PlantedBug::V3ReadWithoutQuorum) => {
                     self.handle_v3_reply(at, &Effect::ReadReady { id });
                     return Ok(());
@@ -205,26 +206,29 @@ impl World {
         let (now, clients) = (self.now, self.v3.as_mut()?);
         let (op, sent) = clients.op(id)?;
         let keyspace = self.members[at].replica.as_ref()?.store().v3();
-        let min_ttl = TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - SLACK_US;
+        let min_ttl = TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - CLOCK_ROUNDING_TOLERANCE_US;
         match (op, reply) {
             (ClientOp::Key(index), None) => {
                 let found = keyspace.get(&encode_u64(clients.record.calls[index].key));
-                let result = CallOutcome::Found(keyspace.revision(), found.map(|version| cell(&version.message())));
+                let result = CallOutcome::Found(
+                    keyspace.revision(),
+                    found.map(|version| value_and_revision(&version.to_key_value())),
+                );
                 clients.record_result(index, result, now);
             }
             (ClientOp::Key(index), Some(Ok(applied))) => {
                 clients.record_result(index, swap_result(applied.v3.clone()), now)
             }
-            (ClientOp::Key(index), Some(Err(error))) if matches!(failure(error, now), Outcome::Rejected) => {
+            (ClientOp::Key(index), Some(Err(error))) if matches!(outcome_from_error(error, now), Outcome::Rejected) => {
                 clients.record_result(index, CallOutcome::Rejected, now);
             }
             (ClientOp::Renew(lease), _) if keyspace.lease(lease.cast_signed()).is_some() => {
                 clients.record.record_lease_renewal(lease, sent, min_ttl);
-                self.count("v3 renewals");
+                self.record_coverage("v3 renewals");
             }
             (ClientOp::Grant(lease), Some(Ok(_))) => {
                 clients.record.record_lease_renewal(lease, sent, min_ttl);
-                let op = clients.record_call(LEASED | lease, Call::Swap(0, Some(LEASED | lease)), now);
+                let op = clients.record_call(LEASED_KEY_BIT | lease, Call::Swap(0, Some(LEASED_KEY_BIT | lease)), now);
                 self.send_v3(op);
             }
             (ClientOp::Key(_) | ClientOp::Renew(_) | ClientOp::Grant(_) | ClientOp::Compact(_), _) => {}
@@ -287,7 +291,7 @@ impl World {
             Err(WatchCompacted(compacted)) => {
                 watcher.watches.close(watcher.slot);
                 (watcher.slot, watcher.next) = (watcher.watches.open(watch_all_keys(compacted), ()), compacted);
-                self.count("v3 watches overtaken");
+                self.record_coverage("v3 watches overtaken");
             }
         }
     }
@@ -332,7 +336,7 @@ fn decode_u64(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(u64::MAX, u64::from_be_bytes)
 }
 
-fn cell(kv: &KeyValue) -> Cell {
+fn value_and_revision(kv: &KeyValue) -> ValueAndRevision {
     (decode_u64(&kv.value), kv.mod_revision)
 }
 
@@ -346,10 +350,14 @@ fn watch_all_keys(start: i64) -> WatchSpec {
     }
 }
 
-fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
-    let is_leased = key & LEASED != 0;
+fn compare_and_swap_txn(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
+    let is_leased = key & LEASED_KEY_BIT != 0;
     let write = |each| -> RequestOp {
-        let lease = if is_leased { (key & !LEASED).cast_signed() } else { 0 };
+        let lease = if is_leased {
+            (key & !LEASED_KEY_BIT).cast_signed()
+        } else {
+            0
+        };
         match value {
             Some(value) => PutRequest {
                 key: encode_u64(each),
@@ -372,7 +380,7 @@ fn swap(key: u64, expected: i64, value: Option<u64>) -> TxnRequest {
             mod_revision: Some(expected),
             ..Compare::default()
         }],
-        success: [key, key | TWIN]
+        success: [key, key | PAIRED_KEY_BIT]
             .into_iter()
             .take(if is_leased { 1 } else { 2 })
             .map(write)
@@ -401,7 +409,7 @@ fn swap_result(applied: Option<V3Applied>) -> CallOutcome {
     }
     let response = outcome.response(berth_etcd3::ResponseHeader::default()).ok();
     let found = response.and_then(|mut txn| txn.responses.pop()?.response_range?.kvs.pop());
-    CallOutcome::Found(revision, found.as_ref().map(cell))
+    CallOutcome::Found(revision, found.as_ref().map(value_and_revision))
 }
 
 fn watch_observation(at: u64, from: i64, through: i64, changes: &[Change]) -> RecordedWatchResponse {
@@ -410,7 +418,9 @@ fn watch_observation(at: u64, from: i64, through: i64, changes: &[Change]) -> Re
         key: decode_u64(version.key()),
         value: (!version.is_tombstone()).then(|| decode_u64(version.value())),
         is_create: version.create_revision() == version.mod_revision(),
-        previous: previous.as_ref().map(|previous| cell(&previous.message())),
+        previous: previous
+            .as_ref()
+            .map(|previous| value_and_revision(&previous.to_key_value())),
     });
     RecordedWatchResponse {
         at,

@@ -64,7 +64,7 @@ impl WatchTracker {
     }
 
     /// One of the open watches of a member.
-    pub(crate) fn nth_of(&self, member: u64, draw: u64) -> Option<WatchId> {
+    pub(crate) fn pick_member_watch(&self, member: u64, draw: u64) -> Option<WatchId> {
         let own: Vec<WatchId> = self
             .open
             .iter()
@@ -84,7 +84,7 @@ impl WatchTracker {
         self.open.retain(|_, watch| watch.member != member);
     }
 
-    pub(crate) fn opened(&mut self, id: WatchId, index: u64) -> CheckResult {
+    pub(crate) fn on_watch_opened(&mut self, id: WatchId, index: u64) -> CheckResult {
         let watch = self.open.get_mut(&id);
         let fresh = watch.as_ref().is_some_and(|watch| watch.next.is_none());
         require(fresh, Invariant::Watch, || format!("{id:?} opened twice"))?;
@@ -94,7 +94,13 @@ impl WatchTracker {
         Ok(())
     }
 
-    pub(crate) fn notified(&mut self, id: WatchId, event: &Event, last: bool, oracle: &Oracle) -> CheckResult {
+    pub(crate) fn check_notification(
+        &mut self,
+        id: WatchId,
+        event: &Event,
+        last: bool,
+        oracle: &Oracle,
+    ) -> CheckResult {
         let Some(watch) = self.open.get_mut(&id) else {
             return require(false, Invariant::Watch, || {
                 format!("{id:?} is closed but received event {}", event.index)
@@ -121,7 +127,13 @@ impl WatchTracker {
 
     /// Checks a watch that was closed because `requested` is no longer in the history; all earlier events
     /// must have been delivered.
-    pub(crate) fn cleared(&mut self, id: WatchId, oldest: u64, requested: u64, oracle: &Oracle) -> CheckResult {
+    pub(crate) fn check_cleared_watch(
+        &mut self,
+        id: WatchId,
+        oldest: u64,
+        requested: u64,
+        oracle: &Oracle,
+    ) -> CheckResult {
         let watch = self.open.remove(&id);
         require(watch.is_some() && requested < oldest, Invariant::Watch, || {
             format!("{id:?} is cleared: asked for {requested}, oldest is {oldest}")

@@ -94,7 +94,7 @@ impl Workload {
     }
 
     /// How many requests to make at this moment.
-    pub(crate) fn burst(&mut self) -> u64 {
+    pub(crate) fn next_burst_size(&mut self) -> u64 {
         if self.prng.below(20) == 0 { self.burst } else { 1 }
     }
 
@@ -121,16 +121,16 @@ impl Workload {
     pub(crate) fn random_request(&mut self, member: u64, now_us: u64) -> u64 {
         let which = self.prng.below(16);
         let (key, call) = match which {
-            0 => (key("/q"), ClientCall::InOrder(self.value())),
+            0 => (key("/q"), ClientCall::InOrder(self.next_unique_value())),
             1 if self.prng.below(8) == 0 => (key("/q"), ClientCall::RemoveAll),
             1..4 => {
                 let key = key(&format!("/t/{}", self.prng.below(self.lease_keys)));
                 let ttl = (self.prng.below(4) > 0).then(|| self.prng.between(1, MAX_TTL));
-                (key.clone(), ClientCall::Call(self.call(&key), ttl))
+                (key.clone(), ClientCall::Call(self.random_call(&key), ttl))
             }
             _ => {
                 let key = key(&format!("/k/{}", self.prng.below(self.keys)));
-                (key.clone(), ClientCall::Call(self.call(&key), None))
+                (key.clone(), ClientCall::Call(self.random_call(&key), None))
             }
         };
         self.add(member, key, call, now_us)
@@ -138,14 +138,14 @@ impl Workload {
 
     /// Generates a plain write of a shared key without using the PRNG.
     pub(crate) fn plain_write(&mut self, member: u64, now_us: u64) -> u64 {
-        let value = self.value();
+        let value = self.next_unique_value();
         let key = key(&format!("/k/{}", value % self.keys));
         self.add(member, key, ClientCall::Call(Call::Set(value), None), now_us)
     }
 
     /// Generates a plain write as a liveness probe.
     pub(crate) fn probe(&mut self, member: u64, now_us: u64) -> u64 {
-        let call = ClientCall::Call(Call::Set(self.value()), None);
+        let call = ClientCall::Call(Call::Set(self.next_unique_value()), None);
         self.add(member, key("/k/0"), call, now_us)
     }
 
@@ -172,7 +172,7 @@ impl Workload {
         self.requests.len() as u64 - 1
     }
 
-    fn value(&mut self) -> u64 {
+    fn next_unique_value(&mut self) -> u64 {
         self.next_value += 1;
         self.next_value
     }
@@ -199,7 +199,7 @@ impl Workload {
         self.add(member, key(GROUP_LEASE), call, now_us)
     }
 
-    fn call(&mut self, key: &Key) -> Call {
+    fn random_call(&mut self, key: &Key) -> Call {
         let compare = match (self.recent.get(key).copied(), self.prng.coin()) {
             (Some(cell), true) => Compare::Value(cell.value),
             (Some(cell), false) => Compare::Index(cell.modified),
@@ -207,11 +207,11 @@ impl Workload {
         };
         match self.prng.below(16) {
             0..5 => Call::Read,
-            5..9 => Call::Set(self.value()),
-            9 => Call::Create(self.value()),
-            10 => Call::Update(self.value()),
+            5..9 => Call::Set(self.next_unique_value()),
+            9 => Call::Create(self.next_unique_value()),
+            10 => Call::Update(self.next_unique_value()),
             11..13 => Call::Swap {
-                value: self.value(),
+                value: self.next_unique_value(),
                 prev: compare,
             },
             13..15 => Call::Delete,
@@ -283,7 +283,7 @@ impl ClientCall {
     pub(crate) fn command(&self, key: &Key) -> Option<Command> {
         let put = |value: u64, ttl| Put {
             ttl,
-            ..Put::file(key.clone(), text(value))
+            ..Put::file(key.clone(), encode_value(value))
         };
         let kind = match *self {
             ClientCall::InOrder(value) => Kind::CreateInOrder(put(value, None)),
@@ -292,7 +292,7 @@ impl ClientCall {
                 dir: true,
                 recursive: true,
             },
-            ClientCall::Group { value, ttl, fails } => group(value, ttl, fails),
+            ClientCall::Group { value, ttl, fails } => key_group_transaction(value, ttl, fails),
             // Use the maximum TTL, so that a renewal never shortens the lease.
             ClientCall::RenewGroup => Kind::Update(Put {
                 refresh: true,
@@ -326,8 +326,8 @@ impl ClientCall {
 
 /// The transaction that writes the key group. The attached keys get the lease's value with a letter prefix,
 /// to keep that value unique.
-fn group(value: u64, ttl: u64, fails: bool) -> Kind {
-    let lease = Put::file(key(GROUP_LEASE), text(value)).with_ttl(ttl);
+fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
+    let lease = Put::file(key(GROUP_LEASE), encode_value(value)).with_ttl(ttl);
     let member = |path| Put {
         lease: Some(key(GROUP_LEASE)),
         ..Put::file(key(path), format!("g{value}").into_bytes())
@@ -348,7 +348,7 @@ fn group(value: u64, ttl: u64, fails: bool) -> Kind {
 fn condition(compare: Compare) -> Condition {
     match compare {
         Compare::Value(value) => Condition {
-            prev_value: Some(text(value)),
+            prev_value: Some(encode_value(value)),
             prev_index: 0,
         },
         Compare::Index(index) => Condition {
@@ -359,7 +359,7 @@ fn condition(compare: Compare) -> Condition {
 }
 
 /// Maps a request error to the outcome that the client sees.
-pub(crate) fn failure(error: &ReplyError, now_us: u64) -> Outcome {
+pub(crate) fn outcome_from_error(error: &ReplyError, now_us: u64) -> Outcome {
     match error {
         ReplyError::Store(error) => match error.code {
             code::KEY_NOT_FOUND => Outcome::Completed(now_us, CallResult::Missing),
@@ -377,24 +377,24 @@ pub(crate) fn failure(error: &ReplyError, now_us: u64) -> Outcome {
 }
 
 /// Maps a write's event to the outcome that the client sees.
-pub(crate) fn success(event: &Event, now_us: u64) -> Outcome {
+pub(crate) fn outcome_from_event(event: &Event, now_us: u64) -> Outcome {
     let prev = event
         .prev
         .as_ref()
-        .and_then(|node| cell(node.value.as_ref(), node.modified));
+        .and_then(|node| to_register_value(node.value.as_ref(), node.modified));
     let modified = event.index;
     Outcome::Completed(now_us, CallResult::Done { modified, prev })
 }
 
 /// Maps a node to a read result.
 pub(crate) fn read_result(node: Option<&NodeView>) -> CallResult {
-    node.and_then(|node| cell(node.value.as_ref(), node.modified))
+    node.and_then(|node| to_register_value(node.value.as_ref(), node.modified))
         .map_or(CallResult::Missing, CallResult::Found)
 }
 
-fn cell(value: Option<&Value>, modified: u64) -> Option<RegisterValue> {
+fn to_register_value(value: Option<&Value>, modified: u64) -> Option<RegisterValue> {
     Some(RegisterValue {
-        value: value_of(value?)?,
+        value: decode_value(value?)?,
         modified,
     })
 }
@@ -404,7 +404,7 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
     let mut histories: BTreeMap<Key, Vec<Op>> = BTreeMap::new();
     let mut by_value: BTreeMap<u64, &Event> = BTreeMap::new();
     for event in events {
-        if let Some(value) = event.node.value.as_deref().and_then(value_of) {
+        if let Some(value) = event.node.value.as_deref().and_then(decode_value) {
             by_value.insert(value, event);
         }
     }
@@ -419,7 +419,7 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
             Outcome::Completed(returned_at, result) => (returned_at, result),
             Outcome::Pending | Outcome::Unknown => match request.call.value() {
                 // If the write has an event, that gives its result; otherwise it had no effect.
-                Some(value) => match by_value.get(&value).map(|event| success(event, NEVER)) {
+                Some(value) => match by_value.get(&value).map(|event| outcome_from_event(event, NEVER)) {
                     Some(Outcome::Completed(returned_at, result)) => (returned_at, result),
                     Some(_) | None => continue,
                 },
@@ -469,7 +469,7 @@ fn add_removals(
                 Call::Delete,
             )
         };
-        if let Outcome::Completed(returned_at, result) = success(event, NEVER) {
+        if let Outcome::Completed(returned_at, result) = outcome_from_event(event, NEVER) {
             ops.push(Op {
                 invoke,
                 returned_at,
@@ -481,7 +481,7 @@ fn add_removals(
 }
 
 /// Random limits, low enough to be reached in a short run.
-pub(crate) fn limits(prng: &mut Prng) -> Limits {
+pub(crate) fn random_limits(prng: &mut Prng) -> Limits {
     Limits {
         snapshot_count: prng.between(8, 300),
         catch_up_entries: prng.between(2, 80),
@@ -497,18 +497,18 @@ pub(crate) fn key(path: &str) -> Key {
     Key::parse(path).unwrap_or_else(|_| Key::root())
 }
 
-fn text(value: u64) -> Value {
+fn encode_value(value: u64) -> Value {
     value.to_string().into_bytes().into()
 }
 
 /// Parses a value as its unique number.
-pub(crate) fn value_of(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn decode_value(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Outcome, Workload, failure};
+    use super::{Outcome, Workload, outcome_from_error};
     use crate::checker::{CallResult, RegisterValue};
     use berth_replica::ReplyError;
 
@@ -524,8 +524,8 @@ mod tests {
 
     #[test]
     fn only_definite_failures_count_as_rejected() {
-        assert_eq!(failure(&ReplyError::NoLeader, 1), Outcome::Rejected);
-        assert_eq!(failure(&ReplyError::TimedOut, 1), Outcome::Unknown);
-        assert_eq!(failure(&ReplyError::Unknown, 1), Outcome::Unknown);
+        assert_eq!(outcome_from_error(&ReplyError::NoLeader, 1), Outcome::Rejected);
+        assert_eq!(outcome_from_error(&ReplyError::TimedOut, 1), Outcome::Unknown);
+        assert_eq!(outcome_from_error(&ReplyError::Unknown, 1), Outcome::Unknown);
     }
 }

@@ -22,9 +22,9 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
 /// Maximum time that inputs are batched before a flush.
-const BATCH_US: u64 = 2_000;
+const MAX_BATCH_DELAY_US: u64 = 2_000;
 /// Maximum latency of a client request to a member.
-pub(crate) const REQUEST_US: u64 = 3_000;
+pub(crate) const MAX_REQUEST_LATENCY_US: u64 = 3_000;
 /// Log size limit under the `LogKeptShort` planted bug: about ten entries.
 const SHORT_LOG_BYTES: u64 = 3_000;
 
@@ -197,7 +197,7 @@ impl World {
                     Some(PlantedBug::LogKeptShort) => SHORT_LOG_BYTES,
                     Some(_) | None => Limits::default().log_bytes,
                 },
-                ..workload::limits(&mut prng("limits"))
+                ..workload::random_limits(&mut prng("limits"))
             },
             admin: Admin::new(seed),
             churn: options.churn,
@@ -231,7 +231,7 @@ impl World {
     }
 
     pub(crate) fn start_simulation(&mut self) -> CheckResult {
-        self.cover_start(self.churn);
+        self.record_start_coverage(self.churn);
         self.start_all()?;
         self.schedule(self.workload.gap_us, 0, SimEvent::Clients);
         self.schedule(self.faults.gap_us, 0, SimEvent::Fault);
@@ -248,11 +248,11 @@ impl World {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    pub(crate) fn count(&mut self, label: &'static str) {
+    pub(crate) fn record_coverage(&mut self, label: &'static str) {
         *self.coverage.entry(label).or_default() += 1;
     }
 
-    pub(crate) fn planted(&self, plant: PlantedBug) -> bool {
+    pub(crate) fn is_bug_planted(&self, plant: PlantedBug) -> bool {
         self.plant == Some(plant)
     }
 
@@ -321,7 +321,7 @@ impl World {
             SimEvent::Snapshot { message, store } => {
                 let numbers = [self.members[at].id, message.from];
                 self.trace.record(self.now, "snapshot", &numbers);
-                self.count("snapshots received");
+                self.record_coverage("snapshots received");
                 let message = *message;
                 self.step(at, Input::Snapshot { message, store })
             }
@@ -372,8 +372,8 @@ impl World {
             SimEvent::Removed { by } => self.step(at, Input::Removed { by }),
             SimEvent::Admin => self.administer(),
             SimEvent::Clients => self.run_clients(),
-            SimEvent::Fault => self.fault(),
-            SimEvent::OpenWatch => self.watch_at(at),
+            SimEvent::Fault => self.inject_fault(),
+            SimEvent::OpenWatch => self.open_watch_on_member(at),
             SimEvent::SlowDiskEnds
             | SimEvent::V3Clients
             | SimEvent::FullDiskEnds
@@ -411,13 +411,13 @@ impl World {
         }
         let period = self.members[at].clock.to_sim_us(self.limits.tick_ms);
         self.schedule(period, at, SimEvent::Tick { generation });
-        if self.planted(PlantedBug::ClockJump) && self.plant_prng.below(100) == 0 {
+        if self.is_bug_planted(PlantedBug::ClockJump) && self.plant_prng.below(100) == 0 {
             self.members[at].clock.jump(3_600_000);
         }
         self.trace.record(self.now, "tick", &[self.members[at].id]);
         let paused = self.members[at].disk.is_full() && !self.reduction.no_expiry_pause;
         if std::mem::replace(&mut self.members[at].expiry_paused, paused) != paused {
-            self.count("time paused or resumed");
+            self.record_coverage("time paused or resumed");
             self.step(at, Input::Renewals { possible: !paused })?;
         }
         self.step(at, Input::Tick)
@@ -426,9 +426,9 @@ impl World {
     fn receive(&mut self, at: usize, bytes: &[u8], damaged: bool) -> CheckResult {
         let decoded = decode_message(bytes);
         if damaged {
-            self.count("damaged messages");
+            self.record_coverage("damaged messages");
             // An undecodable message is detected even without a checksum.
-            if !self.planted(PlantedBug::FrameUnchecked) || decoded.is_err() {
+            if !self.is_bug_planted(PlantedBug::FrameUnchecked) || decoded.is_err() {
                 return Ok(());
             }
         }
@@ -489,7 +489,7 @@ impl World {
         replica.queue(input, now_ms);
         let generation = member.generation;
         if !std::mem::replace(&mut member.flush_due, true) {
-            let delay = self.schedule_prng.below(BATCH_US);
+            let delay = self.schedule_prng.below(MAX_BATCH_DELAY_US);
             self.schedule(delay, at, SimEvent::Flush { generation });
         }
         Ok(())
@@ -554,13 +554,13 @@ impl World {
             level: replica.level(),
             digest: replica.store().digest(),
             log: &members[at].log,
-            durable_term: members[at].disk.synced().hard_state.term,
+            durable_term: members[at].disk.synced_log().hard_state.term,
             membership: replica.membership(),
             membership_unchanged,
         };
         let is_synced = |id, index, term| {
             let member = members.iter().find(|member| member.id == id);
-            member.is_some_and(|member| member.disk.synced().contains(index, term))
+            member.is_some_and(|member| member.disk.synced_log().contains(index, term))
         };
         oracle.observe(&observation, *now, is_synced)
     }
@@ -577,7 +577,7 @@ impl World {
         }
         self.members[at].pending.insert(id);
         let call = match request.call {
-            ClientCall::Call(call, Some(ttl)) if self.planted(PlantedBug::TtlMisread) => {
+            ClientCall::Call(call, Some(ttl)) if self.is_bug_planted(PlantedBug::TtlMisread) => {
                 ClientCall::Call(call, Some(ttl * 1_000))
             }
             ClientCall::Call(..)
@@ -594,8 +594,8 @@ impl World {
     }
 
     pub(crate) fn send_request(&mut self, at: usize, id: u64) {
-        let delay = self.workload.prng().below(REQUEST_US);
-        let hidden = self.is_hidden(self.members[at].id);
+        let delay = self.workload.prng().below(MAX_REQUEST_LATENCY_US);
+        let hidden = self.are_entries_withheld_from(self.members[at].id);
         let leader = hidden.then(|| (0..self.members.len()).find(|at| self.is_leader(*at)));
         let at = leader.flatten().unwrap_or(at);
         self.schedule(delay, at, SimEvent::Request { id });

@@ -63,7 +63,7 @@ fn env_u64(name: &str) -> Option<u64> {
 }
 
 /// Scales a seed count by the multiplier from the environment.
-fn seeds(count: u64) -> u64 {
+fn scaled_seed_count(count: u64) -> u64 {
     let full = env_u64("BERTH_TEST_FULL").map(|_| FULL_MULTIPLIER);
     count * env_u64("BERTH_SIM_SEEDS").or(full).unwrap_or(1)
 }
@@ -76,7 +76,7 @@ fn options(seed: u64, members: u64, churn: bool) -> Options {
 }
 
 /// Runs the seeds and accumulates their coverage.
-fn check(members: u64, churn: bool, range: std::ops::Range<u64>, coverage: &mut BTreeMap<&'static str, u64>) {
+fn check_seeds(members: u64, churn: bool, range: std::ops::Range<u64>, coverage: &mut BTreeMap<&'static str, u64>) {
     check_each(range.map(|seed| options(seed, members, churn)), coverage);
 }
 
@@ -106,7 +106,7 @@ fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
 #[test]
 fn one_member() {
     let mut coverage = BTreeMap::new();
-    check(1, false, 0..seeds(ONE_MEMBER_SEEDS), &mut coverage);
+    check_seeds(1, false, 0..scaled_seed_count(ONE_MEMBER_SEEDS), &mut coverage);
     let all = [
         "crashes",
         "power cuts",
@@ -128,7 +128,7 @@ fn one_member() {
 /// Runs half of the three-member seeds, so that the halves can run on two CPUs.
 fn three_members(half: std::ops::Range<u64>) {
     let mut coverage = BTreeMap::new();
-    check(3, false, half, &mut coverage);
+    check_seeds(3, false, half, &mut coverage);
     let all = [
         "crashes",
         "recoveries cut",
@@ -159,24 +159,24 @@ fn three_members(half: std::ops::Range<u64>) {
 
 #[test]
 fn three_members_first_half_of_seeds() {
-    three_members(0..seeds(THREE_MEMBER_SEEDS) / 2);
+    three_members(0..scaled_seed_count(THREE_MEMBER_SEEDS) / 2);
 }
 
 #[test]
 fn three_members_second_half_of_seeds() {
-    three_members(seeds(THREE_MEMBER_SEEDS) / 2..seeds(THREE_MEMBER_SEEDS));
+    three_members(scaled_seed_count(THREE_MEMBER_SEEDS) / 2..scaled_seed_count(THREE_MEMBER_SEEDS));
 }
 
 #[test]
 fn five_members() {
-    check(5, false, 0..seeds(FIVE_MEMBER_SEEDS), &mut BTreeMap::new());
+    check_seeds(5, false, 0..scaled_seed_count(FIVE_MEMBER_SEEDS), &mut BTreeMap::new());
 }
 
 #[test]
 fn membership_churn() {
     let mut coverage = BTreeMap::new();
     for (members, share) in [(3, 2), (1, 4), (2, 4)] {
-        check(members, true, 0..seeds(CHURN_SEEDS) / share, &mut coverage);
+        check_seeds(members, true, 0..scaled_seed_count(CHURN_SEEDS) / share, &mut coverage);
     }
     let all = [
         "learners added",
@@ -232,7 +232,7 @@ fn regressions() {
 #[test]
 fn v3_clients() {
     let mut coverage = BTreeMap::new();
-    let all = (0..seeds(V3_SEEDS)).map(|seed| Options {
+    let all = (0..scaled_seed_count(V3_SEEDS)).map(|seed| Options {
         v3: true,
         ..options(seed, [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()], seed % 8 == 2)
     });

@@ -60,7 +60,7 @@ impl Applied {
     }
 
     /// The nodes as they were just before the event with this index, if it removed more than one node.
-    pub(crate) fn before(&self, index: u64) -> Option<&Tree> {
+    pub(crate) fn tree_before_removal(&self, index: u64) -> Option<&Tree> {
         self.removals.iter().find(|(at, _)| *at == index).map(|(_, tree)| tree)
     }
 }
@@ -83,7 +83,10 @@ impl Store {
 
     /// The next expiry deadline in cluster time milliseconds; 0 if a node's lease has already ended.
     pub fn next_deadline(&self) -> Option<u64> {
-        self.leases.due().map(|_| 0).or_else(|| self.deadlines.earliest())
+        self.leases
+            .next_key_to_expire()
+            .map(|_| 0)
+            .or_else(|| self.deadlines.earliest())
     }
 
     /// The highest [`Kind::level`] that can be inferred from the state. Commands that left no trace may have
@@ -146,7 +149,7 @@ impl Store {
         self.cluster_ms = self.cluster_ms.max(command.cluster_ms);
         let result = match &command.kind {
             Kind::Tick => Ok(self.expire()),
-            Kind::Bump => Ok(self.bump()),
+            Kind::Bump => Ok(self.increment_index()),
             Kind::Auth(change) => self.change_auth(change),
             Kind::Transaction(transaction) => self.transact(transaction),
             Kind::V3(command) => Ok(self.apply_v3(command)),
@@ -158,7 +161,7 @@ impl Store {
             | Kind::Delete { .. }
             | Kind::CompareAndDelete { .. } => self.write(&command.kind),
         };
-        self.count(&command.kind, result.is_ok());
+        self.update_stats(&command.kind, result.is_ok());
         result
     }
 
@@ -181,13 +184,13 @@ impl Store {
         }
     }
 
-    pub(crate) fn bump(&mut self) -> Applied {
+    pub(crate) fn increment_index(&mut self) -> Applied {
         self.index += 1;
         self.history.push(None);
         Applied::default()
     }
 
-    pub(crate) fn count(&mut self, kind: &Kind, success: bool) {
+    pub(crate) fn update_stats(&mut self, kind: &Kind, success: bool) {
         let count = match kind {
             Kind::Set(_) => &mut self.stats.sets,
             Kind::Create(_) | Kind::CreateInOrder(_) => &mut self.stats.creates,

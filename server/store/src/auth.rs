@@ -126,7 +126,7 @@ impl User {
 
     fn digest(&self) -> u64 {
         let hash = mix_bytes(mix_bytes(1, self.name.as_bytes()), self.hash.as_bytes());
-        mix_list(hash, self.roles.as_deref())
+        hash_string_list(hash, self.roles.as_deref())
     }
 }
 
@@ -143,7 +143,7 @@ impl Role {
             Access::Read => &self.permissions.read,
             Access::Write => &self.permissions.write,
         };
-        let matches = |pattern: &String| covers(pattern.as_bytes(), path, recursive);
+        let matches = |pattern: &String| pattern_matches(pattern.as_bytes(), path, recursive);
         self.name == ROOT || list.iter().flatten().any(matches)
     }
 
@@ -155,8 +155,8 @@ impl Role {
 
     fn digest(&self) -> u64 {
         let hash = mix_bytes(2, self.name.as_bytes());
-        let hash = mix_list(hash, self.permissions.read.as_deref());
-        mix_list(hash, self.permissions.write.as_deref())
+        let hash = hash_string_list(hash, self.permissions.read.as_deref());
+        hash_string_list(hash, self.permissions.write.as_deref())
     }
 }
 
@@ -176,7 +176,7 @@ impl Permissions {
 }
 
 /// Whether a pattern matches a path. Recursive access requires a pattern that ends with `*`.
-fn covers(pattern: &[u8], path: &[u8], recursive: bool) -> bool {
+fn pattern_matches(pattern: &[u8], path: &[u8], recursive: bool) -> bool {
     match pattern.split_last() {
         Some((b'*', prefix)) => path.starts_with(prefix),
         Some(_) => !recursive && path == pattern,
@@ -188,7 +188,7 @@ fn accounted_size(text: &str) -> usize {
     text.len() + STRING_OVERHEAD_BYTES
 }
 
-fn mix_list(hash: u64, list: Option<&[String]>) -> u64 {
+fn hash_string_list(hash: u64, list: Option<&[String]>) -> u64 {
     let Some(list) = list else {
         return mix(hash, 0);
     };

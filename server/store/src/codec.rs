@@ -75,7 +75,7 @@ impl Writer {
         self.0.push(number.to_le_bytes()[0]);
     }
 
-    pub(crate) fn signed(&mut self, number: i64) {
+    pub(crate) fn write_i64(&mut self, number: i64) {
         self.varint(number.cast_unsigned());
     }
 
@@ -138,17 +138,17 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    pub(crate) fn signed(&mut self) -> Result<i64, CodecError> {
+    pub(crate) fn read_i64(&mut self) -> Result<i64, CodecError> {
         self.varint().map(u64::cast_signed)
     }
 
-    pub(crate) fn text(&mut self) -> Result<String, CodecError> {
+    pub(crate) fn read_string(&mut self) -> Result<String, CodecError> {
         let text = str::from_utf8(self.bytes()?).map_err(|_| CodecError::Text)?;
         Ok(text.to_owned())
     }
 
     pub(crate) fn key(&mut self) -> Result<Key, CodecError> {
-        Ok(Key::canonical(self.bytes()?)?)
+        Ok(Key::from_canonical(self.bytes()?)?)
     }
 
     /// Reads a flags byte, rejecting bits outside `known`.
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         Ok(flags)
     }
 
-    pub(crate) fn end(&self) -> Result<(), CodecError> {
+    pub(crate) fn require_end_of_input(&self) -> Result<(), CodecError> {
         match self.0.len() {
             0 => Ok(()),
             bytes => Err(CodecError::Trailing { bytes }),
@@ -180,7 +180,7 @@ mod tests {
             let bytes = out.finish();
             let mut from = Reader::new(&bytes);
             assert_eq!(from.varint(), Ok(number));
-            assert_eq!(from.end(), Ok(()));
+            assert_eq!(from.require_end_of_input(), Ok(()));
         }
         assert_eq!(Reader::new(&[0xff; 10]).varint(), Err(CodecError::Number));
         assert_eq!(Reader::new(&[0x80]).varint(), Err(CodecError::Truncated));

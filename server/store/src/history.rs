@@ -29,7 +29,7 @@ fn retained_bytes(event: &Event) -> usize {
 
 impl History {
     /// Rebuilds a history from its slots, newest index and hash.
-    pub(crate) fn restored(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
+    pub(crate) fn from_slots(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
         let bytes = slots.iter().flatten().map(|event| retained_bytes(event)).sum();
         History {
             slots,
@@ -63,7 +63,7 @@ impl History {
     }
 
     /// Visible events with an index of at least `since`, oldest first.
-    pub(crate) fn since(&self, since: u64) -> impl Iterator<Item = &Arc<Event>> {
+    pub(crate) fn events_since(&self, since: u64) -> impl Iterator<Item = &Arc<Event>> {
         let first = self.newest - self.slots.len() as u64 + 1;
         let skip = usize::try_from(since.saturating_sub(first)).unwrap_or(usize::MAX);
         self.slots.range(skip.min(self.slots.len())..).flatten()

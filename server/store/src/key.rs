@@ -82,11 +82,11 @@ impl Key {
     }
 
     /// Validates bytes that must already be canonical. The limits allow for the suffix of an in-order key.
-    pub(crate) fn canonical(bytes: &[u8]) -> Result<Key, KeyError> {
+    pub(crate) fn from_canonical(bytes: &[u8]) -> Result<Key, KeyError> {
         if bytes == b"/" {
             return Ok(Key::root());
         }
-        if bytes.len() > MAX_KEY_BYTES + IN_ORDER_BYTES {
+        if bytes.len() > MAX_KEY_BYTES + IN_ORDER_SUFFIX_BYTES {
             return Err(KeyError::TooLong { bytes: bytes.len() });
         }
         let Some((b'/', names)) = bytes.split_first() else {
@@ -141,7 +141,7 @@ impl Key {
     /// The in-order child key created by the write with this index.
     pub(crate) fn in_order_child(&self, index: u64) -> Key {
         let parent = if self.is_root() { &[] } else { self.as_bytes() };
-        let mut bytes = Vec::with_capacity(parent.len() + IN_ORDER_BYTES);
+        let mut bytes = Vec::with_capacity(parent.len() + IN_ORDER_SUFFIX_BYTES);
         bytes.extend_from_slice(parent);
         bytes.extend_from_slice(format!("/{index:020}").as_bytes());
         Key(bytes.into())
@@ -168,7 +168,7 @@ impl Key {
 }
 
 /// Length of an in-order key's suffix: a slash and twenty digits.
-const IN_ORDER_BYTES: usize = 21;
+const IN_ORDER_SUFFIX_BYTES: usize = 21;
 
 /// The half-open byte range that contains exactly the descendants of `parent`.
 pub(crate) fn descendant_range(parent: &[u8]) -> (Vec<u8>, Vec<u8>) {
@@ -230,14 +230,18 @@ mod tests {
         ] {
             let parsed = Key::parse(path).unwrap();
             assert_eq!(parsed.to_string(), key, "{path}");
-            assert_eq!(Key::canonical(parsed.as_bytes()), Ok(parsed));
+            assert_eq!(Key::from_canonical(parsed.as_bytes()), Ok(parsed));
         }
     }
 
     #[test]
     fn non_canonical_keys_are_rejected() {
         for path in ["", "a", "/a/", "//", "/a//b", "/.", "/a/../b"] {
-            assert_eq!(Key::canonical(path.as_bytes()), Err(KeyError::NotCanonical), "{path}");
+            assert_eq!(
+                Key::from_canonical(path.as_bytes()),
+                Err(KeyError::NotCanonical),
+                "{path}"
+            );
         }
     }
 

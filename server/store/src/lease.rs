@@ -55,7 +55,7 @@ impl Leases {
     }
 
     /// The first key attached to a lease that has ended.
-    pub(crate) fn due(&self) -> Option<&Key> {
+    pub(crate) fn next_key_to_expire(&self) -> Option<&Key> {
         self.first_attached(*self.revoked.get_min()?)
     }
 
@@ -133,7 +133,7 @@ impl Leases {
     }
 
     /// The leases with a number greater than `number`.
-    pub(crate) fn after(&self, number: u64) -> impl Iterator<Item = (LeaseNumber, &Lease)> {
+    pub(crate) fn leases_after(&self, number: u64) -> impl Iterator<Item = (LeaseNumber, &Lease)> {
         let from = NonZeroU64::MIN.saturating_add(number);
         self.by_number.range(from..).map(|(number, lease)| (*number, lease))
     }

@@ -14,7 +14,7 @@ const MAX_PAGE_NODES: usize = if cfg!(test) { 8 } else { 1024 };
 /// Approximate memory overhead of a node, excluding its key and value.
 pub(crate) const NODE_OVERHEAD_BYTES: usize = 200;
 
-fn bytes(key_bytes: usize, node: &Node) -> usize {
+fn node_memory_bytes(key_bytes: usize, node: &Node) -> usize {
     NODE_OVERHEAD_BYTES + key_bytes + node.value.as_deref().map_or(0, <[u8]>::len)
 }
 
@@ -36,7 +36,7 @@ impl Page {
         self.hash = self.hash.wrapping_add(new.1);
         self.expiring += usize::from(new.0.can_expire());
         let key_bytes = key.as_bytes().len();
-        self.bytes += bytes(key_bytes, &new.0);
+        self.bytes += node_memory_bytes(key_bytes, &new.0);
         self.nodes
             .insert(key, new)
             .inspect(|old| self.account_removal(key_bytes, old))
@@ -49,7 +49,7 @@ impl Page {
     }
 
     fn account_removal(&mut self, key_bytes: usize, (node, hash): &HashedNode) {
-        self.bytes -= bytes(key_bytes, node);
+        self.bytes -= node_memory_bytes(key_bytes, node);
         self.hash = self.hash.wrapping_sub(*hash);
         self.expiring -= usize::from(node.can_expire());
     }
@@ -99,7 +99,7 @@ impl Pages {
         let first = self.pages.get_prev(key.as_bytes());
         let first = first.map_or_else(Key::root, |(first, _)| first.clone());
         let is_last = self.pages.get_max().is_some_and(|(last, _)| *last == first);
-        self.bytes += bytes(key.as_bytes().len(), &node);
+        self.bytes += node_memory_bytes(key.as_bytes().len(), &node);
         let page = self.pages.entry(first).or_default();
         let old = page.insert(key.clone(), (Arc::new(node), hash));
         if page.nodes.len() > MAX_PAGE_NODES {
@@ -124,7 +124,7 @@ impl Pages {
     }
 
     fn account_removal(&mut self, key_bytes: usize, (node, hash): HashedNode) -> Arc<Node> {
-        self.bytes -= bytes(key_bytes, &node);
+        self.bytes -= node_memory_bytes(key_bytes, &node);
         self.len -= 1;
         self.hash = self.hash.wrapping_sub(hash);
         node

@@ -134,15 +134,15 @@ impl View {
                 put.refresh
                     || (has_ttl && is_short && existing.is_some_and(|node| self.leases.deadline_of(node).is_some()))
             }
-            Kind::V3(command) => !command.write.grows() && !matches!(command.write, V3Write::Users(_)),
+            Kind::V3(command) => !command.write.may_grow_keyspace() && !matches!(command.write, V3Write::Users(_)),
             Kind::Create(_) | Kind::CreateInOrder(_) | Kind::Tick | Kind::Bump | Kind::Auth(_) => false,
         }
     }
 
     /// Whether a command may make the state larger.
-    pub fn grows(&self, kind: &Kind) -> bool {
+    pub fn may_grow_state(&self, kind: &Kind) -> bool {
         if let Kind::V3(command) = kind {
-            return command.write.grows();
+            return command.write.may_grow_keyspace();
         }
         kind.puts().any(|put| match self.tree.get(&put.key) {
             Some(_) if matches!(kind, Kind::CreateInOrder(_)) => true,
@@ -217,7 +217,7 @@ impl View {
         let (mut from, to) = descendant_range(parent.as_bytes());
         let start = from.len();
         'seek: loop {
-            for (key, node) in self.tree.between(&from, &to) {
+            for (key, node) in self.tree.nodes_between(&from, &to) {
                 let name = &key.as_bytes()[start..];
                 if let Some(end) = name.iter().position(|byte| *byte == b'/') {
                     // This key is in a child's subtree: seek past the subtree.

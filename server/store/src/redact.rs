@@ -14,7 +14,7 @@ fn is_within(event: &Event, directory: &Key) -> bool {
 impl Store {
     /// Whether the directory exists or appears in the event history.
     pub fn has_traces_of(&self, directory: &Key) -> bool {
-        self.tree.contains(directory) || self.history.since(0).any(|event| is_within(event, directory))
+        self.tree.contains(directory) || self.history.events_since(0).any(|event| is_within(event, directory))
     }
 
     /// Removes the token signing key and a directory's events. Their indexes remain in the history as empty slots.
@@ -25,7 +25,7 @@ impl Store {
             .slots()
             .iter()
             .map(|slot| slot.clone().filter(|event| !is_within(event, directory)));
-        self.history = History::restored(slots.collect(), self.index, self.history.hash());
+        self.history = History::from_slots(slots.collect(), self.index, self.history.hash());
     }
 
     /// Replaces every value below a directory, keeping indexes and deadlines. Stops and returns `None` if

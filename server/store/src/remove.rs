@@ -9,7 +9,7 @@ use crate::tree::Node;
 
 impl Store {
     pub(crate) fn delete(&mut self, key: &Key, dir: bool, recursive: bool) -> Result<Applied, StoreError> {
-        let node = self.existing(key)?;
+        let node = self.get_existing_node(key)?;
         if node.is_dir() && !recursive {
             if !dir {
                 return self.reject(code::NOT_A_FILE, key);
@@ -28,7 +28,7 @@ impl Store {
             // etcd returns this particular error without a key.
             return self.reject(code::NOT_A_FILE, "");
         }
-        let node = self.existing(key)?;
+        let node = self.get_existing_node(key)?;
         let Some(value) = &node.value else {
             return self.reject(code::NOT_A_FILE, key);
         };
@@ -39,16 +39,16 @@ impl Store {
     }
 
     /// The next key to expire: first keys whose lease has ended, then keys past their own deadline, earliest first.
-    fn due(&self) -> Option<Key> {
-        let attached = self.leases.due().cloned();
-        attached.or_else(|| self.deadlines.due(self.cluster_ms))
+    fn next_key_to_expire(&self) -> Option<Key> {
+        let attached = self.leases.next_key_to_expire().cloned();
+        attached.or_else(|| self.deadlines.first_expired_key(self.cluster_ms))
     }
 
     /// Removes due keys in deadline order, including the keys attached to an expired lease.
     pub(crate) fn expire(&mut self) -> Applied {
         let mut applied = Applied::default();
         while applied.events.len() < EXPIRIES_PER_TICK {
-            let Some(key) = self.due() else {
+            let Some(key) = self.next_key_to_expire() else {
                 return applied;
             };
             let Some(node) = self.tree.get(&key).cloned() else {
@@ -57,7 +57,7 @@ impl Store {
             self.remove(Action::Expire, &key, &node, &mut applied);
             self.stats.expired += 1;
         }
-        applied.more_due = self.due().is_some();
+        applied.more_due = self.next_key_to_expire().is_some();
         applied
     }
 

@@ -118,7 +118,7 @@ impl Store {
     pub fn chunks(&self) -> Chunks {
         Chunks {
             store: self.clone(),
-            next: Part::Header,
+            next: SnapshotSection::Header,
             records: RecordStream::default(),
             sequence: 0,
         }
@@ -129,13 +129,13 @@ impl Store {
 #[derive(Debug)]
 pub struct Chunks {
     store: Store,
-    next: Part,
+    next: SnapshotSection,
     records: RecordStream,
     sequence: u64,
 }
 
 #[derive(Debug)]
-enum Part {
+enum SnapshotSection {
     Header,
     Auth,
     V3(v3::RecordCursor),
@@ -150,8 +150,8 @@ impl Iterator for Chunks {
     type Item = ([u8; 8], Vec<u8>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.records.has_chunk() && !matches!(self.next, Part::Done) {
-            self.fill();
+        while !self.records.has_chunk() && !matches!(self.next, SnapshotSection::Done) {
+            self.write_next_records();
         }
         let chunk = self.records.take_chunk()?;
         let number = self.sequence.to_be_bytes();
@@ -161,50 +161,54 @@ impl Iterator for Chunks {
 }
 
 impl Chunks {
-    fn fill(&mut self) {
+    fn write_next_records(&mut self) {
         let (store, records) = (&self.store, &mut self.records);
-        self.next = match std::mem::replace(&mut self.next, Part::Done) {
-            Part::Header => {
+        self.next = match std::mem::replace(&mut self.next, SnapshotSection::Done) {
+            SnapshotSection::Header => {
                 records.push(&header_record(store));
-                Part::Auth
+                SnapshotSection::Auth
             }
             // Write all auth records at once; their total size is limited.
-            Part::Auth => {
+            SnapshotSection::Auth => {
                 auth_records(store).for_each(|record| records.push(&record));
-                Part::V3(v3::RecordCursor::Header)
+                SnapshotSection::V3(v3::RecordCursor::Header)
             }
-            Part::V3(_) if !store.has_v3() => Part::LeasesAfter(0),
-            Part::V3(v3) => v3.fill(store, records).map_or(Part::LeasesAfter(0), Part::V3),
-            Part::LeasesAfter(last) => {
-                let filled = store.leases.after(last).find(|(number, lease)| {
+            SnapshotSection::V3(_) if !store.has_v3() => SnapshotSection::LeasesAfter(0),
+            SnapshotSection::V3(v3) => v3
+                .write_next_records(store, records)
+                .map_or(SnapshotSection::LeasesAfter(0), SnapshotSection::V3),
+            SnapshotSection::LeasesAfter(last) => {
+                let filled = store.leases.leases_after(last).find(|(number, lease)| {
                     records.push(&lease_record(*number, lease));
                     records.has_chunk()
                 });
-                filled.map_or(Part::NodesAfter(Key::root()), |(number, _)| {
-                    Part::LeasesAfter(number.get())
+                filled.map_or(SnapshotSection::NodesAfter(Key::root()), |(number, _)| {
+                    SnapshotSection::LeasesAfter(number.get())
                 })
             }
-            Part::NodesAfter(last) => {
+            SnapshotSection::NodesAfter(last) => {
                 let has_leases = !store.leases.is_empty();
-                let filled = store.tree.after(last.as_bytes()).find(|(key, node)| {
+                let filled = store.tree.nodes_after(last.as_bytes()).find(|(key, node)| {
                     records.write(TAG_NODE, |out| write_stored_node(out, key, node, has_leases));
                     records.has_chunk()
                 });
-                filled.map_or(Part::SlotsFrom(0), |(key, _)| Part::NodesAfter(key.clone()))
+                filled.map_or(SnapshotSection::SlotsFrom(0), |(key, _)| {
+                    SnapshotSection::NodesAfter(key.clone())
+                })
             }
-            Part::SlotsFrom(from) => {
+            SnapshotSection::SlotsFrom(from) => {
                 let filled = store.history.slots().range(from..).position(|slot| {
                     records.push(&slot_record(slot.as_deref()));
                     records.has_chunk()
                 });
-                filled.map_or(Part::End, |last| Part::SlotsFrom(from + last + 1))
+                filled.map_or(SnapshotSection::End, |last| SnapshotSection::SlotsFrom(from + last + 1))
             }
-            Part::End => {
+            SnapshotSection::End => {
                 let hash = records.hash();
                 records.write(TAG_END, |out| out.varint(hash));
-                Part::Done
+                SnapshotSection::Done
             }
-            Part::Done => Part::Done,
+            SnapshotSection::Done => SnapshotSection::Done,
         };
     }
 }
@@ -227,7 +231,7 @@ fn header_record(store: &Store) -> Vec<u8> {
     out.varint(store.tree.len() as u64);
     out.varint(store.tree.hash());
     out.varint(store.history.hash());
-    for number in store.stats.numbers() {
+    for number in store.stats.to_array() {
         out.varint(number);
     }
     out.finish()
@@ -427,7 +431,7 @@ impl Restorer {
         let bytes = std::mem::take(&mut self.bytes);
         let mut at = 0;
         while let Some((record, end)) = next_record(&bytes, at)? {
-            self.record(record)?;
+            self.restore_record(record)?;
             at = end;
         }
         self.bytes = bytes;
@@ -439,11 +443,11 @@ impl Restorer {
     pub fn finish(mut self) -> Result<Store, SnapshotError> {
         let header = self.header.filter(|_| self.ended && self.bytes.is_empty());
         let header = header.ok_or(SnapshotError::Incomplete)?;
-        self.store.history = History::restored(self.slots, self.store.index, header.history_hash);
+        self.store.history = History::from_slots(self.slots, self.store.index, header.history_hash);
         Ok(self.store)
     }
 
-    fn record(&mut self, record: &[u8]) -> Result<(), SnapshotError> {
+    fn restore_record(&mut self, record: &[u8]) -> Result<(), SnapshotError> {
         let mut from = Reader::new(record);
         let tag = from.byte()?;
         match (tag, &self.header) {
@@ -452,7 +456,7 @@ impl Restorer {
             (TAG_AUTH | TAG_USER | TAG_ROLE, Some(header)) if header.has_auth && self.store.tree.len() == 0 => {
                 self.restore_auth(tag, &mut from)?;
             }
-            (_, Some(header)) if header.has_v3 && v3::is_record(tag) => {
+            (_, Some(header)) if header.has_v3 && v3::is_v3_record_tag(tag) => {
                 self.v3.restore_record(tag, &mut from, &mut self.store)?;
             }
             (TAG_LEASE, Some(header)) if header.has_leases && self.store.tree.len() == 0 => {
@@ -477,7 +481,7 @@ impl Restorer {
             }
             _ => return Err(SnapshotError::Order { tag }),
         }
-        from.end()?;
+        from.require_end_of_input()?;
         self.hash = mix_bytes(self.hash, record);
         Ok(())
     }
@@ -500,7 +504,7 @@ impl Restorer {
         for number in &mut numbers {
             *number = from.varint()?;
         }
-        self.store.stats = Stats::from_numbers(numbers);
+        self.store.stats = Stats::from_array(numbers);
         let slots = usize::try_from(self.store.index)
             .unwrap_or(usize::MAX)
             .min(HISTORY_EVENTS);

@@ -41,7 +41,7 @@ pub struct Stats {
 
 impl Stats {
     /// All counters in a fixed order, for snapshots.
-    pub(crate) fn numbers(&self) -> [u64; 13] {
+    pub(crate) fn to_array(self) -> [u64; 13] {
         let Stats {
             sets,
             deletes,
@@ -50,7 +50,7 @@ impl Stats {
             swaps,
             compare_deletes,
             expired,
-        } = *self;
+        } = self;
         let mut numbers = [expired; 13];
         for (at, count) in [sets, deletes, updates, creates, swaps, compare_deletes]
             .into_iter()
@@ -62,8 +62,8 @@ impl Stats {
         numbers
     }
 
-    /// The inverse of [`Stats::numbers`].
-    pub(crate) fn from_numbers(numbers: [u64; 13]) -> Stats {
+    /// The inverse of [`Stats::to_array`].
+    pub(crate) fn from_array(numbers: [u64; 13]) -> Stats {
         let count = |at: usize| Count {
             success: numbers[2 * at],
             fail: numbers[2 * at + 1],

@@ -31,8 +31,8 @@ impl Store {
     /// Applies a transaction. Each write produces an event with its own index.
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Result<Applied, StoreError> {
         for requirement in &transaction.conditions {
-            self.require(requirement)
-                .map_err(|error| with_key(&requirement.key, error))?;
+            self.check_precondition(requirement)
+                .map_err(|error| add_key_to_error(&requirement.key, error))?;
         }
         // Move the large history out, which the writes do not need, so that the rollback copy is cheap.
         let history = std::mem::take(&mut self.history);
@@ -43,18 +43,18 @@ impl Store {
                 Ok(applied) => {
                     all.events.extend(applied.events);
                     all.removals.extend(applied.removals);
-                    self.count(kind, true);
+                    self.update_stats(kind, true);
                 }
                 Err(error) => {
                     *self = before;
                     self.history = history;
-                    self.count(kind, false);
+                    self.update_stats(kind, false);
                     let error = StoreError {
                         index: self.index,
                         ..error
                     };
                     return Err(match kind.key() {
-                        Some(key) => with_key(key, error),
+                        Some(key) => add_key_to_error(key, error),
                         None => error,
                     });
                 }
@@ -67,7 +67,7 @@ impl Store {
         Ok(all)
     }
 
-    fn require(&self, requirement: &Requirement) -> Result<(), StoreError> {
+    fn check_precondition(&self, requirement: &Requirement) -> Result<(), StoreError> {
         let Requirement { key, exists, condition } = requirement;
         if *exists == Some(false) {
             return if self.tree.contains(key) {
@@ -79,7 +79,7 @@ impl Store {
         if key.is_root() && *condition == Condition::default() {
             return Ok(());
         }
-        let node = self.existing(key)?;
+        let node = self.get_existing_node(key)?;
         match &node.value {
             Some(value) => self.compare(condition, value, node.modified),
             None if condition.prev_value.is_some() => self.reject(code::NOT_A_FILE, key),
@@ -89,7 +89,7 @@ impl Store {
 }
 
 /// Adds the key to the error's cause, to show which of the transaction's keys failed.
-fn with_key(key: &Key, error: StoreError) -> StoreError {
+fn add_key_to_error(key: &Key, error: StoreError) -> StoreError {
     let key = key.to_string();
     let cause_is_key = error.code != code::NOT_A_DIRECTORY && key.starts_with(&error.cause);
     StoreError {

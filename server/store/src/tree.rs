@@ -127,11 +127,11 @@ impl Tree {
     /// All descendants of a key, in byte order.
     pub(crate) fn descendants<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
         let (from, to) = descendant_range(key);
-        self.between(&from, &to)
+        self.nodes_between(&from, &to)
     }
 
     /// The nodes with `from <= key < to`.
-    pub(crate) fn between<'a>(
+    pub(crate) fn nodes_between<'a>(
         &'a self,
         from: &[u8],
         to: &[u8],
@@ -147,7 +147,7 @@ impl Tree {
     }
 
     /// The nodes after a key, in byte order.
-    pub(crate) fn after<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
+    pub(crate) fn nodes_after<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = (&'a Key, &'a Arc<Node>)> + use<'a> {
         self.nodes.range(Bound::Excluded(key))
     }
 }

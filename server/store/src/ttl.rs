@@ -26,7 +26,7 @@ impl Deadlines {
     /// The first key whose deadline is strictly before `now`, with ties in key order. Both the TTL's start
     /// and `now` are truncated to milliseconds, so a key may not have expired yet when `now` equals its
     /// deadline.
-    pub(crate) fn due(&self, now: u64) -> Option<Key> {
+    pub(crate) fn first_expired_key(&self, now: u64) -> Option<Key> {
         let (deadline, key) = self.0.get_min()?;
         (*deadline < now).then(|| key.clone())
     }

@@ -6,7 +6,7 @@ mod codec;
 mod snapshot;
 
 pub(crate) use codec::{read_command, write_command};
-pub(crate) use snapshot::{KeyspaceRestorer, RecordCursor, is_record};
+pub(crate) use snapshot::{KeyspaceRestorer, RecordCursor, is_v3_record_tag};
 
 use crate::apply::{Applied, Store};
 use crate::auth::{Caller, UserChange};
@@ -125,7 +125,7 @@ impl V3Write {
         }
         let Some(txn) = self.txn() else { return 0 };
         let mut bytes = txn.encoded_len() + txn.compare.len() * OPERATION_BYTES;
-        txn.any(&mut |operation| {
+        txn.any_operation(&mut |operation| {
             bytes += match operation {
                 Operation::Range(_) => RANGE_BYTES,
                 Operation::Put(_) | Operation::Delete(_) => OPERATION_BYTES,
@@ -137,8 +137,8 @@ impl V3Write {
     }
 
     /// Whether the write may grow the keyspace.
-    pub fn grows(&self) -> bool {
-        matches!(self, V3Write::Grant { .. }) || self.txn().is_some_and(TxnRequest::puts)
+    pub fn may_grow_keyspace(&self) -> bool {
+        matches!(self, V3Write::Grant { .. }) || self.txn().is_some_and(TxnRequest::has_puts)
     }
 }
 

@@ -124,7 +124,7 @@ impl Watches {
             return notifications;
         }
         for event in &applied.events {
-            for watch in self.matches(event, applied.before(event.index)) {
+            for watch in self.matches(event, applied.tree_before_removal(event.index)) {
                 let last = self.by_id.get(&watch).is_some_and(|watch| !watch.stream);
                 if last {
                     self.unregister(watch);
@@ -173,7 +173,7 @@ impl Watches {
         let limit = if watch.stream { usize::MAX } else { 1 };
         let found = store
             .history
-            .since(watch.since)
+            .events_since(watch.since)
             .filter(|event| watch.matches_historical(event));
         let events: Vec<Arc<Event>> = found.take(limit).cloned().collect();
         if watch.stream || events.is_empty() {

@@ -49,24 +49,24 @@ impl Store {
 
     pub(crate) fn update(&mut self, put: &Put) -> Result<Applied, StoreError> {
         let key = &put.key;
-        let old = self.existing(key)?;
+        let old = self.get_existing_node(key)?;
         if old.is_dir() && !put.value.is_empty() {
             return self.reject(code::NOT_A_FILE, key);
         }
-        Ok(self.change(Action::Update, put, old))
+        Ok(self.update_node(Action::Update, put, old))
     }
 
     pub(crate) fn compare_and_swap(&mut self, put: &Put, condition: &Condition) -> Result<Applied, StoreError> {
-        let old = self.existing(&put.key)?;
+        let old = self.get_existing_node(&put.key)?;
         let Some(value) = &old.value else {
             return self.reject(code::NOT_A_FILE, &put.key);
         };
         self.compare(condition, value, old.modified)?;
-        Ok(self.change(Action::CompareAndSwap, put, old))
+        Ok(self.update_node(Action::CompareAndSwap, put, old))
     }
 
     /// Updates a node's value and deadline, keeping its `createdIndex`.
-    fn change(&mut self, action: Action, put: &Put, old: Arc<Node>) -> Applied {
+    fn update_node(&mut self, action: Action, put: &Put, old: Arc<Node>) -> Applied {
         let value = old
             .value
             .as_ref()
@@ -131,7 +131,7 @@ impl Store {
     }
 
     /// Looks up the node to update or delete; fails if it does not exist.
-    pub(crate) fn existing(&self, key: &Key) -> Result<Arc<Node>, StoreError> {
+    pub(crate) fn get_existing_node(&self, key: &Key) -> Result<Arc<Node>, StoreError> {
         match self.tree.locate(key) {
             Lookup::Root => self.reject_root(),
             Lookup::Found(node) => Ok(node),
@@ -148,7 +148,7 @@ impl Store {
             .as_ref()
             .filter(|expected| !expected.is_empty() && *expected != value)
         {
-            let [expected, found] = [expected, value].map(|value| excerpt(value));
+            let [expected, found] = [expected, value].map(|value| truncate_for_error(value));
             differences.push(format!("[{expected} != {found}]"));
         }
         if condition.prev_index != 0 && condition.prev_index != modified {
@@ -170,7 +170,7 @@ impl Store {
 }
 
 /// Truncates a value for an error message, since many small requests can fail on one large value at once.
-fn excerpt(value: &[u8]) -> String {
+fn truncate_for_error(value: &[u8]) -> String {
     const MAX_BYTES: usize = 1 << 10;
     if value.len() <= MAX_BYTES {
         return to_string_lossy(value).into_owned();

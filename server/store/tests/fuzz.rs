@@ -19,7 +19,7 @@ const PATH_TOKENS: &[&[u8]] = &[
 ];
 
 /// Canonicalizes a path by applying one rewrite at a time until none applies.
-fn slow_clean(path: &[u8]) -> Vec<u8> {
+fn reference_clean_path(path: &[u8]) -> Vec<u8> {
     let mut text = [b"/", path, b"/"].concat();
     loop {
         let find = |needle: &[u8]| text.windows(needle.len()).position(|window| window == needle);
@@ -47,7 +47,7 @@ fn key_parsing_matches_the_reference() {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };
         let key = Key::parse(&input).unwrap();
-        assert_eq!(key.as_bytes(), slow_clean(&input));
+        assert_eq!(key.as_bytes(), reference_clean_path(&input));
         assert_eq!(Key::parse(key.as_bytes()), Ok(key.clone()), "parsing twice");
         if let Some((b'/', names)) = key.as_bytes().split_first()
             && !names.is_empty()

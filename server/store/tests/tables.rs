@@ -14,61 +14,61 @@ use std::fmt::Write as _;
 
 #[test]
 fn actions() {
-    check(include_str!("tables/actions.txt"));
+    run_table(include_str!("tables/actions.txt"));
 }
 
 #[test]
 fn directories() {
-    check(include_str!("tables/directories.txt"));
+    run_table(include_str!("tables/directories.txt"));
 }
 
 #[test]
 fn ttls() {
-    check(include_str!("tables/ttl.txt"));
+    run_table(include_str!("tables/ttl.txt"));
 }
 
 #[test]
 fn transactions() {
-    check(include_str!("tables/transactions.txt"));
+    run_table(include_str!("tables/transactions.txt"));
 }
 
 #[test]
 fn leases() {
-    check(include_str!("tables/leases.txt"));
+    run_table(include_str!("tables/leases.txt"));
 }
 
 #[test]
 fn refreshes() {
-    check(include_str!("tables/refresh.txt"));
+    run_table(include_str!("tables/refresh.txt"));
 }
 
 #[test]
 fn hidden_keys() {
-    check(include_str!("tables/hidden.txt"));
+    run_table(include_str!("tables/hidden.txt"));
 }
 
 #[test]
 fn in_order_keys() {
-    check(include_str!("tables/in_order.txt"));
+    run_table(include_str!("tables/in_order.txt"));
 }
 
 #[test]
 fn watches() {
-    check(include_str!("tables/watches.txt"));
+    run_table(include_str!("tables/watches.txt"));
 }
 
 #[test]
 fn event_history() {
-    check(include_str!("tables/history.txt"));
+    run_table(include_str!("tables/history.txt"));
 }
 
 #[test]
 fn snapshots_and_counters() {
-    check(include_str!("tables/snapshot.txt"));
+    run_table(include_str!("tables/snapshot.txt"));
 }
 
 /// Runs a table's requests (the unindented lines) and compares all responses with the table.
-fn check(table: &str) {
+fn run_table(table: &str) {
     let mut world = World::default();
     let mut actual = String::new();
     for line in table.lines().filter(|line| !line.starts_with(' ')) {
@@ -121,7 +121,7 @@ impl World {
                 self.store = restore(self.store.chunks()).unwrap();
                 assert_eq!(self.store.digest(), digest);
             }
-            "STATS" => return stats(self.store.stats()),
+            "STATS" => return render_stats(self.store.stats()),
             "GET" => return render_get(self.store.view().get(&key(&first), is("recursive"))),
             "WATCH" => return self.watch(&first, &options),
             "UNWATCH" => {
@@ -142,7 +142,7 @@ impl World {
                 return self.write(Kind::Transaction(transaction));
             }
             "PUT" | "POST" | "DELETE" | "TICK" => {
-                let kind = kind(verb, &first, &options);
+                let kind = parse_operation(verb, &first, &options);
                 match &mut self.open {
                     Some(transaction) => transaction.writes.push(kind),
                     None => return self.write(kind),
@@ -222,7 +222,7 @@ fn condition(options: &BTreeMap<&str, &str>) -> Condition {
 }
 
 /// Maps a request to its store operation.
-fn kind(verb: &str, path: &str, options: &BTreeMap<&str, &str>) -> Kind {
+fn parse_operation(verb: &str, path: &str, options: &BTreeMap<&str, &str>) -> Kind {
     let text = |name: &str| options.get(name).copied();
     let is = |name: &str| text(name) == Some("true");
     let condition = condition(options);
@@ -281,7 +281,7 @@ fn render_event(event: &Event) -> String {
 }
 
 fn render_node(node: &EventNode, ttl: Option<i64>) -> String {
-    attributes(
+    render_attributes(
         node.value.as_deref(),
         node.dir,
         node.deadline,
@@ -291,7 +291,7 @@ fn render_node(node: &EventNode, ttl: Option<i64>) -> String {
     )
 }
 
-fn attributes(
+fn render_attributes(
     value: Option<&[u8]>,
     dir: bool,
     deadline: Option<u64>,
@@ -320,15 +320,15 @@ fn render_get(response: Result<NodeView, StoreError>) -> Vec<String> {
     match response {
         Ok(node) => {
             let mut lines = Vec::new();
-            list(&node, 0, &mut lines);
+            render_tree(&node, 0, &mut lines);
             lines
         }
         Err(error) => vec![render_error(&error)],
     }
 }
 
-fn list(node: &NodeView, depth: usize, lines: &mut Vec<String>) {
-    let about = attributes(
+fn render_tree(node: &NodeView, depth: usize, lines: &mut Vec<String>) {
+    let about = render_attributes(
         node.value.as_deref(),
         node.dir,
         node.deadline,
@@ -338,11 +338,11 @@ fn list(node: &NodeView, depth: usize, lines: &mut Vec<String>) {
     );
     lines.push(format!("{}{}{about}", "  ".repeat(depth), node.key));
     for child in &node.nodes {
-        list(child, depth + 1, lines);
+        render_tree(child, depth + 1, lines);
     }
 }
 
-fn stats(stats: Stats) -> Vec<String> {
+fn render_stats(stats: Stats) -> Vec<String> {
     let Stats {
         sets,
         deletes,

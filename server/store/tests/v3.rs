@@ -16,7 +16,7 @@ use mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 
 fn put(key: &'static str, lease: i64) -> V3Write {
     let (key, value) = (key.into(), "value".into());
-    V3Write::Txn(TxnRequest::only(PutRequest {
+    V3Write::Txn(TxnRequest::with_single_operation(PutRequest {
         key,
         value,
         lease,
@@ -81,7 +81,7 @@ fn commands() -> Vec<Command> {
             ..Compare::default()
         }],
         success: vec![
-            TxnRequest::only(DeleteRangeRequest {
+            TxnRequest::with_single_operation(DeleteRangeRequest {
                 key: "a".into(),
                 ..DeleteRangeRequest::default()
             })
@@ -120,7 +120,7 @@ fn apply(store: &mut Store, command: &Command) -> Result<(), Error> {
     store.apply(command).unwrap().v3.unwrap().outcome.map(drop)
 }
 
-fn state() -> Store {
+fn populated_store() -> Store {
     let mut store = Store::new();
     commands()
         .iter()
@@ -174,7 +174,7 @@ fn rejected_command_keeps_the_old_snapshot_format() {
 
 #[test]
 fn write_authenticated_with_an_old_password_is_rejected() {
-    let mut store = state();
+    let mut store = populated_store();
     let before = Caller::logged_in(store.auth().user("root").unwrap());
     let (name, hash) = ("root".to_owned(), "4".to_owned());
     apply(
@@ -198,14 +198,14 @@ fn encoding_matches_the_first_version_corpus() {
         recorded("v3-command"),
         commands().iter().map(Command::encode).collect::<Vec<_>>()
     );
-    assert_eq!(recorded("v3-snapshot"), [snapshot_bytes(&state())]);
+    assert_eq!(recorded("v3-snapshot"), [snapshot_bytes(&populated_store())]);
 }
 
 #[test]
 fn state_survives_a_snapshot_after_mutated_commands() {
     let seeds = commands().iter().map(Command::encode).collect();
     let tokens: &[&[u8]] = &[b"\0", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"root"];
-    let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, tokens, 1 << 10), state());
+    let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, tokens, 1 << 10), populated_store());
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _naming = Naming { round, input: &input };
@@ -215,14 +215,14 @@ fn state_survives_a_snapshot_after_mutated_commands() {
         }
         if round % 500 == 0 {
             assert_eq!(restore(store.chunks()).unwrap().digest(), store.digest());
-            store = state();
+            store = populated_store();
         }
     }
 }
 
 #[test]
 fn mutated_snapshots_are_rejected() {
-    let original = snapshot_bytes(&state());
+    let original = snapshot_bytes(&populated_store());
     let mut inputs = Mutator::new("v3-snapshot", vec![original.clone()], &[b"\x0a", b"\x0e"], 4 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
@@ -239,7 +239,7 @@ fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
         store.apply(&command).unwrap().v3.unwrap().outcome.map(drop)
     };
     let put = |value: Vec<u8>| {
-        TxnRequest::only(PutRequest {
+        TxnRequest::with_single_operation(PutRequest {
             key: "k".into(),
             ignore_value: value.is_empty(),
             value: value.into(),

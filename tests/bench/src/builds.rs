@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::clients::Client;
 use crate::compose;
 use crate::containers::import;
-use crate::stats::{median, rounds, table};
+use crate::stats::{median, print_table, rounds};
 
 /// Measured rounds per row; `BERTH_BENCH_ROUNDS` overrides it.
 const ROUNDS: usize = 15;
@@ -21,7 +21,7 @@ const CACHED_DOCKERFILE: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN
                       LABEL a=b\nEXPOSE 80\nUSER 1000\nCMD [\"true\"]\n";
 
 /// The labels of the measurements, all in milliseconds.
-const ROWS: [&str; 4] = [
+const MEASUREMENT_LABELS: [&str; 4] = [
     "ten cached steps, by docker's client with buildx",
     "`docker buildx version`, the client's own time",
     "`RUN true`, without the time of a build of no step",
@@ -83,7 +83,7 @@ impl BenchTarget {
         Ok(started.elapsed().as_secs_f64() * 1e3)
     }
 
-    fn round(&self) -> anyhow::Result<[f64; ROWS.len()]> {
+    fn measure_round(&self) -> anyhow::Result<[f64; MEASUREMENT_LABELS.len()]> {
         let baseline = self.time_client(&["build", "--no-cache", &self.baseline])?;
         Ok([
             self.time_client(&["build", "-t", "built", &self.cached])?,
@@ -125,17 +125,17 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
-    let mut samples: [Vec<[f64; ROWS.len()]>; 2] = [Vec::new(), Vec::new()];
+    let mut samples: [Vec<[f64; MEASUREMENT_LABELS.len()]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds {
         for (target, samples) in targets.iter().zip(&mut samples) {
-            let times = target.round()?;
+            let times = target.measure_round()?;
             // The first round only warms the build cache.
             if round > 0 {
                 samples.push(times);
             }
         }
     }
-    let rows = ROWS.iter().enumerate().map(|(at, label)| {
+    let rows = MEASUREMENT_LABELS.iter().enumerate().map(|(at, label)| {
         let [ours, theirs] = [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
         vec![
             (*label).to_owned(),
@@ -144,6 +144,6 @@ fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
             format!("{:.2}", ours / theirs),
         ]
     });
-    table(&["build", "Berth ms", "docker ms", "ratio"], &rows.collect::<Vec<_>>());
+    print_table(&["build", "Berth ms", "docker ms", "ratio"], &rows.collect::<Vec<_>>());
     Ok(())
 }

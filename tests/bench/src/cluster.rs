@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, reference_version, request, request_within};
 
-use crate::load::{TABLE_HEADER, best_of_two, put_one, row, seconds};
-use crate::stats::table;
+use crate::load::{TABLE_HEADER, best_of_two, comparison_row, create_benchmark_key, measurement_seconds};
+use crate::stats::print_table;
 
 /// Members of each cluster.
 const MEMBERS: usize = 3;
 /// The connection counts to measure.
 const CONNECTIONS: [u32; 2] = [64, 256];
 /// How many times each cluster's leader is killed.
-pub(crate) const KILLS: usize = 50;
+pub(crate) const LEADER_KILL_COUNT: usize = 50;
 /// The default election timeout of both Berth and etcd.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for one write before trying the next member.
@@ -37,7 +37,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         "# cluster: {MEMBERS} members of Berth beside {MEMBERS} of etcd {} --enable-v2=true on one machine, \
          64-byte values, {} s each, load by wrk -t1, processor time of all members",
         reference_version("etcd"),
-        seconds()
+        measurement_seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();
@@ -51,8 +51,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
             let pick = |at: usize| if leader { at } else { (at + 1) % MEMBERS };
             let ours = cluster.client(pick(cluster.leader()));
             let theirs = etcd.client(pick(etcd.leader()));
-            put_one(ours)?;
-            put_one(theirs)?;
+            create_benchmark_key(ours)?;
+            create_benchmark_key(theirs)?;
             let before = log_metrics(cluster.client(cluster.leader()))?;
             let [mine, other] = best_of_two(
                 [(ours, &cluster.pids()), (theirs, &etcd.pids())],
@@ -61,7 +61,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 scratch.path(),
             )?;
             let name = format!("{name}, {connections} connections");
-            rows.push(row(&name, &mine, &other));
+            rows.push(comparison_row(&name, &mine, &other));
             let after = log_metrics(cluster.client(cluster.leader()))?;
             if method == "PUT" {
                 let per_flush = (after.0 - before.0) / (after.1 - before.1).max(1.0);
@@ -69,8 +69,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
             }
         }
     }
-    table(&TABLE_HEADER, &rows);
-    table(&["entries for each flush of the leader's log", "entries"], &batches);
+    print_table(&TABLE_HEADER, &rows);
+    print_table(&["entries for each flush of the leader's log", "entries"], &batches);
     Ok(())
 }
 
@@ -86,7 +86,7 @@ fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
 }
 
 /// Repeatedly kills each cluster's leader while one client writes, and reports the downtime.
-pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
+pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
     println!(
         "# kills, beside etcd {}: the leader of {MEMBERS} members is killed {kills} times; the time without an \
          acknowledged write, election timeout {} ms",
@@ -125,7 +125,7 @@ pub(crate) fn kills(kills: usize) -> anyhow::Result<()> {
         let (mine, other) = (quantile(&mut gaps, percent), quantile(&mut their_gaps, percent));
         rows.push(vec![label.to_owned(), mine.to_string(), other.to_string()]);
     }
-    table(&["time without a write after a kill", "Berth ms", "etcd ms"], &rows);
+    print_table(&["time without a write after a kill", "Berth ms", "etcd ms"], &rows);
     Ok(())
 }
 

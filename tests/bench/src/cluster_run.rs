@@ -12,7 +12,7 @@ use berth_wire::transaction::{Transaction, Write};
 use serde_json::{Value, json};
 
 use crate::containers::JSON;
-use crate::stats::{cpu_seconds, from_env, median, rounds, table};
+use crate::stats::{cpu_seconds, from_env, median, print_table, rounds};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of hosts in the large cluster.
@@ -25,14 +25,17 @@ const IDLE_SECONDS: u64 = 60;
 pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     let show = |rows: Vec<[String; 3]>| {
-        table(
+        print_table(
             &["what", "hosts", "figure"],
             &rows.into_iter().map(Vec::from).collect::<Vec<_>>(),
         );
     };
     show(vec![measure_scheduler()?]);
     show(measure_runs(&berth)?);
-    show(many_hosts(&berth, from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS))?);
+    show(measure_large_cluster(
+        &berth,
+        from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS),
+    )?);
     Ok(())
 }
 
@@ -48,7 +51,7 @@ fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyho
 }
 
 /// Creates and starts a container; returns its id and the milliseconds that it took.
-fn run_one(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)> {
+fn time_container_start(socket: &Path, variables: &[String]) -> anyhow::Result<(String, f64)> {
     let body = json!({ "Image": "app", "Cmd": ["sleep", "100000"], "StopSignal": "SIGKILL", "Env": variables });
     let started = Instant::now();
     let created = api_request(socket, "POST", "/containers/create", &body)?;
@@ -77,7 +80,7 @@ fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     for _ in 0..rounds(50) {
         for ((_, socket, constraint), times) in cases.iter().zip(&mut times) {
             let socket = hosts.path(1, socket);
-            let (id, time) = run_one(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
+            let (id, time) = time_container_start(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
             times.push(time);
             api_request(&socket, "DELETE", &format!("/containers/{id}?force=1"), &Value::Null)?;
         }
@@ -117,8 +120,12 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
             takes_containers: true,
             ..HostDocument::default()
         };
-        set(&mut state, &keys::of("hosts", &host.id), &serde_json::to_string(&host)?);
-        set(&mut state, &keys::of("leases", &host.id), "lease");
+        set(
+            &mut state,
+            &keys::document_key("hosts", &host.id),
+            &serde_json::to_string(&host)?,
+        );
+        set(&mut state, &keys::document_key("leases", &host.id), "lease");
     }
     for number in 0..REQUESTS {
         let mut request = Request {
@@ -167,12 +174,12 @@ fn time_ps(socket: &Path, count: u8) -> anyhow::Result<f64> {
     Ok(time)
 }
 
-fn many_hosts(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
+fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String; 3]>> {
     let mut hosts = Hosts::start(berth, count);
     hosts.join_all();
     let socket = hosts.path(1, "cluster.sock");
     for _ in 0..count {
-        run_one(&socket, &[])?;
+        time_container_start(&socket, &[])?;
     }
     let times = (0..rounds(30)).map(|_| time_ps(&socket, count));
     let times = times.collect::<anyhow::Result<Vec<f64>>>()?;

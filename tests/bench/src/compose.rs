@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use berth_harness::Scratch;
 
 use crate::clients::{Client, time};
-use crate::stats::{median, table};
+use crate::stats::{median, print_table};
 
 const SERVICES: usize = 10;
 
@@ -66,6 +66,6 @@ pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets
         ]
     });
     let title = format!("`up -d` of {SERVICES} services");
-    table(&[&title, "ms", "ratio"], &rows.collect::<Vec<_>>());
+    print_table(&[&title, "ms", "ratio"], &rows.collect::<Vec<_>>());
     Ok(())
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::containers_commands::Bundle;
 use crate::containers_many::ProcessMatcher;
-use crate::stats::{median, resident_mebibytes, table};
+use crate::stats::{median, print_table, resident_mebibytes};
 use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
 /// The default number of measured rounds per row, after one warm-up round.
@@ -25,7 +25,7 @@ pub(crate) fn rounds() -> usize {
 
 /// The pause before each start in the isolated measurement. Back-to-back starts see kernel locks held and
 /// caches warmed by the previous start, unlike on a real host.
-const PAUSE: Duration = Duration::from_millis(150);
+const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
 
 /// Large enough for all containers of all rounds: an address is reusable only after the kernel tears down the
 /// exited container's network, which outlasts the next burst.
@@ -59,11 +59,11 @@ impl Daemon {
 
     /// The duration of one container start, in milliseconds.
     pub(crate) fn start_time(&self) -> anyhow::Result<f64> {
-        self.round().map(|times| times[1])
+        self.time_container_lifecycle().map(|times| times[1])
     }
 
     /// Creates, starts, waits for and removes a `true` container. Returns the milliseconds of each step and the total.
-    fn round(&self) -> anyhow::Result<[f64; 5]> {
+    fn time_container_lifecycle(&self) -> anyhow::Result<[f64; 5]> {
         let mut times = [0.0; 5];
         let round_start = Instant::now();
         let mut lap_start = round_start;
@@ -96,7 +96,7 @@ fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Ve
     for round in 0..=rounds() {
         for (daemon, samples) in daemons.iter().zip(&mut samples) {
             std::thread::park_timeout(pause);
-            let times = daemon.round()?;
+            let times = daemon.time_container_lifecycle()?;
             if round > 0 {
                 samples.push(times);
             }
@@ -158,13 +158,13 @@ pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
 
 /// Which benchmarks to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum BenchSelection {
     All,
     /// Logs and published ports only.
     Throughput,
 }
 
-pub(crate) fn run(part: Part) -> anyhow::Result<()> {
+pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
     println!(
         "\n# containers: create, start, wait and remove of `true` from a busybox image, medians of {}, beside docker {}",
         rounds(),
@@ -189,8 +189,8 @@ pub(crate) fn run(part: Part) -> anyhow::Result<()> {
     ];
     let processes = [engine.id(), docker.id()];
     let measured = match part {
-        Part::All => measure(&daemons, processes, &scratch, &rootfs),
-        Part::Throughput => measure_throughput(&daemons, processes[1]),
+        BenchSelection::All => measure(&daemons, processes, &scratch, &rootfs),
+        BenchSelection::Throughput => measure_throughput(&daemons, processes[1]),
     };
     docker.stop();
     engine.teardown();
@@ -201,7 +201,10 @@ fn measure(daemons: &[Daemon; 4], processes: [u32; 2], scratch: &Scratch, rootfs
     let both = || processes.map(resident_mebibytes);
     let idle = both();
     let bundle = Bundle::new(scratch, rootfs, &daemons[1])?;
-    for (title, pause) in [("one after the other, ms", Duration::ZERO), ("each alone, ms", PAUSE)] {
+    for (title, pause) in [
+        ("one after the other, ms", Duration::ZERO),
+        ("each alone, ms", PAUSE_BETWEEN_STARTS),
+    ] {
         let medians = measure_interleaved(daemons, pause)?;
         report(title, daemons, &medians, &bundle.time(pause)?);
     }
@@ -253,7 +256,7 @@ fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(St
         "of docker without a network",
         "of docker with a bridge",
     ];
-    table(&header, &rows);
+    print_table(&header, &rows);
 }
 
 fn report_memory(memory: &[(&str, [f64; 2])]) {
@@ -270,5 +273,5 @@ fn report_memory(memory: &[(&str, [f64; 2])]) {
         "dockerd MiB (without containerd)",
         "ratio",
     ];
-    table(&header, &rows);
+    print_table(&header, &rows);
 }

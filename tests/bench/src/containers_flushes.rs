@@ -9,14 +9,14 @@ use std::time::Instant;
 use anyhow::Context;
 
 use crate::containers::{Daemon, rounds};
-use crate::stats::{median, table};
+use crate::stats::{median, print_table};
 
 const CONCURRENT_CREATES: usize = 50;
 /// The approximate size of a container record.
 const RECORD_BYTES: usize = 5 * 1024;
 
 /// The median milliseconds for one write and `fdatasync` to a preallocated file.
-fn flush(directory: &Path) -> anyhow::Result<f64> {
+fn measure_fdatasync(directory: &Path) -> anyhow::Result<f64> {
     let path = directory.join("flushed");
     let file = File::create(&path)?;
     let record = vec![b'x'; RECORD_BYTES];
@@ -66,7 +66,7 @@ fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
 
 /// Measures both daemons, whose data must be on the same disk as `directory`.
 pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()> {
-    let flush = flush(directory)?;
+    let flush = measure_fdatasync(directory)?;
     let mut rows = Vec::new();
     for daemon in daemons {
         let [alone, each] = measure_creates(daemon)?;
@@ -80,6 +80,6 @@ pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()>
         "a create by itself",
         "each of 50 at once",
     ];
-    table(&header, &rows);
+    print_table(&header, &rows);
     Ok(())
 }

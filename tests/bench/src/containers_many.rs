@@ -8,7 +8,7 @@ use berth_harness::request_unix_within;
 use serde_json::Value;
 
 use crate::containers::{Daemon, JSON, rounds};
-use crate::stats::{median, table};
+use crate::stats::{median, print_table};
 
 /// Containers started concurrently in one burst.
 const BURST_SIZE: usize = 100;
@@ -180,7 +180,7 @@ pub(crate) fn run(daemons: &[Daemon], matchers: &[ProcessMatcher]) -> anyhow::Re
         .collect();
     let burst = format!("{BURST_SIZE} at once, ms until the last has ended");
     let memory = format!("KiB for each of {IDLE_CONTAINERS} running, without its own");
-    table(
+    print_table(
         &[
             "many",
             &burst,

@@ -9,7 +9,7 @@ use berth_harness::request_unix_within;
 use nix::sched::{CloneFlags, setns};
 
 use crate::containers::Daemon;
-use crate::stats::{median, table};
+use crate::stats::{median, print_table};
 
 /// Bytes that the container writes to its log.
 const LOG_BYTES: usize = 32 << 20;
@@ -30,7 +30,7 @@ fn megabytes_per_second(bytes: usize, time: Duration) -> f64 {
 }
 
 /// Log throughput in MB/s: a container writing at full speed, and reading the whole log back.
-fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
+fn measure_log_throughput(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let script = format!("busybox yes '{LOG_LINE}' | head -c {LOG_BYTES}");
     let started = Instant::now();
     let id = daemon.start(&["sh", "-c", &script], "")?;
@@ -62,7 +62,7 @@ fn logs(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
 
 /// Throughput in MB/s from a container to a client of its published port. This program runs both endpoints,
 /// so only the network path is measured.
-fn port(daemon: &Daemon) -> anyhow::Result<f64> {
+fn measure_port_throughput(daemon: &Daemon) -> anyhow::Result<f64> {
     let binding = r#","PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}"#;
     let id = daemon.start(&["sleep", "1000"], binding)?;
     let inspected = daemon.slow_request("GET", &format!("/v1.41/containers/{id}/json"), "", 200)?;
@@ -108,13 +108,13 @@ fn port(daemon: &Daemon) -> anyhow::Result<f64> {
 }
 
 /// Measures port throughput for a daemon whose bridge is in the network namespace of `process`.
-fn port_in_namespace(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
+fn measure_port_throughput_in_netns(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
     let measure = || {
         setns(
             std::fs::File::open(format!("/proc/{process}/ns/net"))?,
             CloneFlags::CLONE_NEWNET,
         )?;
-        port(daemon)
+        measure_port_throughput(daemon)
     };
     // Only the spawned thread enters the daemon's network namespace.
     std::thread::scope(|scope| scope.spawn(measure).join().expect("it does not panic"))
@@ -122,11 +122,11 @@ fn port_in_namespace(daemon: &Daemon, process: u32) -> anyhow::Result<f64> {
 
 /// Measures log and published-port throughput for Berth and Docker. `docker` is dockerd's pid.
 pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> anyhow::Result<()> {
-    let [ours, theirs] = [logs(plain[0])?, logs(plain[1])?];
+    let [ours, theirs] = [measure_log_throughput(plain[0])?, measure_log_throughput(plain[1])?];
     let mut ports = [Vec::new(), Vec::new()];
     for _ in 0..PORT_ROUNDS {
-        ports[0].push(port(bridged[0])?);
-        ports[1].push(port_in_namespace(bridged[1], docker)?);
+        ports[0].push(measure_port_throughput(bridged[0])?);
+        ports[1].push(measure_port_throughput_in_netns(bridged[1], docker)?);
     }
     let [port, docker_port] = ports.map(median);
     let row = |label: &str, ours: f64, theirs: f64| {
@@ -137,7 +137,7 @@ pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> an
             format!("{:.2}", ours / theirs),
         ]
     };
-    table(
+    print_table(
         &["bytes", "Berth MB/s", "docker MB/s", "ratio"],
         &[
             row("a container writes its log as fast as it can", ours[0], theirs[0]),

@@ -12,16 +12,16 @@ use serde_json::Value;
 
 use crate::cluster;
 use crate::containers::{JSON, import};
-use crate::dns_load::{ReferenceServer, load, question, resolves, socket};
+use crate::dns_load::{ReferenceServer, encode_dns_query, load, resolves, socket};
 use crate::registered;
-use crate::stats::{rounds, table};
+use crate::stats::{print_table, rounds};
 
 /// The number of containers started and stopped.
 const ROUNDS: usize = 200;
 /// How many times each cluster's leader is killed.
-const KILLS: usize = 20;
+const LEADER_KILL_COUNT: usize = 20;
 /// The number of registered names.
-const NAMES: u16 = 10_000;
+const DNS_NAME_COUNT: u16 = 10_000;
 /// Lookups per member and protocol.
 const LOOKUPS: usize = 10_000;
 const MEMBERS: usize = 3;
@@ -33,9 +33,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("# discovery");
     let berth = Berth::new(crate::berth_program()?);
-    containers(&berth)?;
-    names(&berth)?;
-    cluster::kills(rounds(KILLS))
+    measure_dns_propagation(&berth)?;
+    measure_name_lookups(&berth)?;
+    cluster::measure_leader_failover(rounds(LEADER_KILL_COUNT))
 }
 
 /// Reads the DNS listen address from a server's log.
@@ -53,7 +53,7 @@ fn quantile(times: &mut [Duration], percent: usize) -> f64 {
     times[at].as_secs_f64() * 1e3
 }
 
-fn row(label: &str, times: &mut [Duration], digits: usize) -> Vec<String> {
+fn latency_row(label: &str, times: &mut [Duration], digits: usize) -> Vec<String> {
     let percentile = |times: &mut [Duration], percent| format!("{:.digits$}", quantile(times, percent));
     vec![label.to_owned(), percentile(times, 50), percentile(times, 99)]
 }
@@ -71,7 +71,7 @@ fn time_until_dns_update(
     (server, name): (SocketAddr, &str),
     request: impl FnOnce() -> anyhow::Result<Value> + Send,
 ) -> anyhow::Result<Duration> {
-    let (socket, question) = (socket(server)?, question(name));
+    let (socket, question) = (socket(server)?, encode_dns_query(name));
     std::thread::scope(|scope| {
         let started = Instant::now();
         let request = scope.spawn(request);
@@ -100,7 +100,7 @@ fn start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Durati
 }
 
 /// Starts and stops containers on one host.
-fn containers(berth: &Berth) -> anyhow::Result<()> {
+fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
     let url = store.url();
@@ -134,33 +134,33 @@ fn containers(berth: &Berth) -> anyhow::Result<()> {
     }
     engine.teardown();
     let rows = [
-        row("start of a container until DNS finds it", &mut until_resolves, 1),
-        row("stop of a container until DNS finds it no more", &mut until_removed, 1),
-        row(
+        latency_row("start of a container until DNS finds it", &mut until_resolves, 1),
+        latency_row("stop of a container until DNS finds it no more", &mut until_removed, 1),
+        latency_row(
             "container start until the response, with its key",
             &mut with_registration,
             1,
         ),
-        row(
+        latency_row(
             "the same without a port, and so without a key",
             &mut without_registration,
             1,
         ),
     ];
-    table(&["on one host", "median ms", "p99 ms"], &rows);
+    print_table(&["on one host", "median ms", "p99 ms"], &rows);
     Ok(())
 }
 
 /// Measures sequential lookup latency on three members, then maximum DNS throughput.
-fn names(berth: &Berth) -> anyhow::Result<()> {
+fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
     let scratch = Scratch::new();
-    let names: Vec<(String, Ipv4Addr)> = (0..NAMES)
+    let names: Vec<(String, Ipv4Addr)> = (0..DNS_NAME_COUNT)
         .map(|number| {
             let [high, low] = number.to_be_bytes();
             (format!("service-{number}"), Ipv4Addr::new(10, 9, high, low))
         })
         .collect();
-    let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| question(name)).collect();
+    let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| encode_dns_query(name)).collect();
     let cluster = Cluster::start(berth, &scratch, MEMBERS, &["--listen-dns", "127.0.0.1:0"]);
     cluster.wait_all_healthy();
     registered::register(cluster.client(cluster.leader()), &names)?;
@@ -183,13 +183,13 @@ fn names(berth: &Berth) -> anyhow::Result<()> {
         }
         servers.push(server);
     }
-    registered::renewals(&cluster, names.len())?;
-    let title = format!("look-up among {NAMES} names, three members");
+    registered::measure_lease_renewal_cpu(&cluster, names.len())?;
+    let title = format!("look-up among {DNS_NAME_COUNT} names, three members");
     let rows = [
-        row("by HTTP, connection kept", &mut by_http, 2),
-        row("by DNS", &mut by_dns, 2),
+        latency_row("by HTTP, connection kept", &mut by_http, 2),
+        latency_row("by DNS", &mut by_dns, 2),
     ];
-    table(&[&title, "median ms", "p99 ms"], &rows);
+    print_table(&[&title, "median ms", "p99 ms"], &rows);
     compare_dns_servers(&scratch, &names, &questions, (servers[0], cluster.pids()[0]))
 }
 
@@ -225,7 +225,7 @@ fn compare_dns_servers(
         "CPU s per 10 000",
         "lost",
     ];
-    table(&header, &rows);
+    print_table(&header, &rows);
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use crate::stats::cpu_seconds;
 /// Concurrent clients, each with its own source port, because servers distribute work by port.
 const CLIENTS: usize = 8;
 /// Maximum outstanding queries per client.
-const WINDOW: usize = 16;
+const MAX_OUTSTANDING_QUERIES: usize = 16;
 /// A run stops after this many queries per client, or after the maximum duration.
 const MAX_QUERIES: usize = 250_000;
 const MAX_DURATION: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const NXDOMAIN: u8 = 3;
 
 /// Encodes a DNS query for the A record of `NAME.berth`.
-pub(crate) fn question(name: &str) -> Vec<u8> {
+pub(crate) fn encode_dns_query(name: &str) -> Vec<u8> {
     // Header: id, recursion desired, one question.
     let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [name, "berth"] {
@@ -99,7 +99,7 @@ fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow:
     let (started, mut response) = (Instant::now(), [0; 512]);
     let (mut outstanding, mut responses, mut lost) = (0, 0.0, 0);
     while started.elapsed() < MAX_DURATION {
-        while outstanding < WINDOW
+        while outstanding < MAX_OUTSTANDING_QUERIES
             && let Some(question) = next.next()
         {
             socket.send(question)?;
@@ -179,7 +179,7 @@ impl ReferenceServer {
         let mut process = Process::start(command, &directory.join(format!("{name}.log")));
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let (last, _) = names.last().context("no names")?;
-        let (socket, last) = (socket(address)?, question(last));
+        let (socket, last) = (socket(address)?, encode_dns_query(last));
         until(&format!("a response from {name}"), START_TIMEOUT, || {
             assert!(process.exit_status().is_none(), "{name} exited: {}", process.output());
             resolves(&socket, &last).ok().filter(|known| *known)

@@ -7,15 +7,15 @@ use anyhow::Context;
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, Store};
 
 use crate::fanout;
-use crate::load::{load_with_value_size, put_one};
-use crate::plot::{Chart, svg};
+use crate::load::{create_benchmark_key, load_with_value_size};
+use crate::plot::{Chart, render_svg};
 use crate::stats::resident_mebibytes;
 
 const MEMBERS: [usize; 3] = [1, 3, 5];
 const KEYS: [u32; 4] = [1_000, 10_000, 100_000, 300_000];
 const WATCHERS: [usize; 4] = [10, 100, 1_000, 5_000];
 /// Maximum writes whose events have not yet reached all watchers.
-const WINDOW: u64 = 16;
+const MAX_UNDELIVERED_WRITES: u64 = 16;
 const VALUE_SIZES: [usize; 5] = [64, 1_024, 8_192, 65_536, 524_288];
 /// Connections used by each load run.
 const CONNECTIONS: u32 = 64;
@@ -27,16 +27,16 @@ pub(crate) fn run(directory: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory).with_context(|| format!("{}", directory.display()))?;
     let berth = Berth::new(crate::berth_program()?);
     for (name, chart) in [
-        ("members", members(&berth)?),
-        ("keys", keys(&berth)?),
-        ("watchers", watchers(&berth)?),
-        ("values", values(&berth)?),
+        ("members", chart_by_member_count(&berth)?),
+        ("keys", chart_by_key_count(&berth)?),
+        ("watchers", chart_by_watcher_count(&berth)?),
+        ("values", chart_by_value_size(&berth)?),
     ] {
         let path = directory.join(format!("{name}.svg"));
         for (line, points) in &chart.series {
             println!("{name}: {line}: {points:?}");
         }
-        std::fs::write(&path, svg(&chart)).with_context(|| format!("{}", path.display()))?;
+        std::fs::write(&path, render_svg(&chart)).with_context(|| format!("{}", path.display()))?;
         println!("wrote {}", path.display());
     }
     Ok(())
@@ -46,14 +46,14 @@ fn to_f64(value: impl TryInto<u32>) -> f64 {
     f64::from(value.try_into().unwrap_or(u32::MAX))
 }
 
-fn members(berth: &Berth) -> anyhow::Result<Chart> {
+fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
     let mut lines = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
     for size in MEMBERS {
         let scratch = Scratch::new();
         let cluster = Cluster::start(berth, &scratch, size, &[]);
         cluster.wait_all_healthy();
         let address = cluster.client(cluster.leader());
-        put_one(address)?;
+        create_benchmark_key(address)?;
         for (line, operation) in [(0, ("PUT", "")), (1, ("GET", "?quorum=true"))] {
             let run = load_with_value_size(
                 address,
@@ -68,7 +68,7 @@ fn members(berth: &Berth) -> anyhow::Result<Chart> {
         drop(cluster);
         let etcd = EtcdCluster::start(&scratch, size);
         let address = etcd.client(etcd.leader());
-        put_one(address)?;
+        create_benchmark_key(address)?;
         for (line, operation) in [(2, ("PUT", "")), (3, ("GET", "?quorum=true"))] {
             let run = load_with_value_size(
                 address,
@@ -90,17 +90,17 @@ fn members(berth: &Berth) -> anyhow::Result<Chart> {
     })
 }
 
-fn keys(berth: &Berth) -> anyhow::Result<Chart> {
+fn chart_by_key_count(berth: &Berth) -> anyhow::Result<Chart> {
     let mut points = Vec::new();
     let mut theirs = Vec::new();
     for count in KEYS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
-        crate::store::fill(store.address(), count)?;
+        crate::store::populate_keys(store.address(), count)?;
         points.push((to_f64(count), resident_mebibytes(store.id())));
         drop(store);
         let etcd = berth_harness::Etcd::start(&scratch);
-        crate::store::fill(etcd.address(), count)?;
+        crate::store::populate_keys(etcd.address(), count)?;
         theirs.push((to_f64(count), resident_mebibytes(etcd.id())));
     }
     Ok(Chart {
@@ -111,9 +111,9 @@ fn keys(berth: &Berth) -> anyhow::Result<Chart> {
     })
 }
 
-fn watchers(berth: &Berth) -> anyhow::Result<Chart> {
+fn chart_by_watcher_count(berth: &Berth) -> anyhow::Result<Chart> {
     let measure = |address: SocketAddr, process: u32, count: usize| -> anyhow::Result<(f64, f64)> {
-        let run = fanout::measure(address, process, count, WINDOW)?;
+        let run = fanout::measure(address, process, count, MAX_UNDELIVERED_WRITES)?;
         Ok((to_f64(count), run.per_second))
     };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -133,18 +133,18 @@ fn watchers(berth: &Berth) -> anyhow::Result<Chart> {
     })
 }
 
-fn values(berth: &Berth) -> anyhow::Result<Chart> {
+fn chart_by_value_size(berth: &Berth) -> anyhow::Result<Chart> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for bytes in VALUE_SIZES {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
-        put_one(store.address())?;
+        create_benchmark_key(store.address())?;
         let put = ("PUT", "");
         let run = load_with_value_size(store.address(), &[store.id()], put, bytes, CONNECTIONS, scratch.path())?;
         ours.push((to_f64(bytes), run.per_second));
         drop(store);
         let etcd = berth_harness::Etcd::start(&scratch);
-        put_one(etcd.address())?;
+        create_benchmark_key(etcd.address())?;
         let run = load_with_value_size(etcd.address(), &[etcd.id()], put, bytes, CONNECTIONS, scratch.path())?;
         theirs.push((to_f64(bytes), run.per_second));
     }

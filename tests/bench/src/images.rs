@@ -9,7 +9,7 @@ use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_roo
 use crate::clients::Client;
 use crate::containers::{Daemon, import};
 use crate::images_pull::{measure_starts, unpack_by_tar};
-use crate::stats::{median, rounds, table};
+use crate::stats::{median, print_table, rounds};
 
 /// Measured rounds of each row.
 const ROUNDS: usize = 3;
@@ -41,7 +41,7 @@ impl DaemonUnderTest {
     }
 
     /// Times pull, save, load of a missing image, and push to an empty repository.
-    fn round(&self, scratch: &Scratch, round: usize) -> anyhow::Result<[f64; 4]> {
+    fn measure_round(&self, scratch: &Scratch, round: usize) -> anyhow::Result<[f64; 4]> {
         let (image, file) = (self.image(), scratch.join("saved.tar"));
         let file = file.to_string_lossy();
         let other = format!("{}/other{round}{}:1", self.registry, self.name);
@@ -59,7 +59,7 @@ impl DaemonUnderTest {
 
 impl DaemonUnderTest {
     /// Container start times on an idle daemon and during a pull.
-    fn starts(&self, scratch: &Scratch) -> anyhow::Result<[f64; 2]> {
+    fn measure_container_starts(&self, scratch: &Scratch) -> anyhow::Result<[f64; 2]> {
         import(&self.socket, &busybox_rootfs(scratch.path()))?;
         let daemon = Daemon {
             socket: self.socket.clone(),
@@ -216,7 +216,7 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
     let mut samples: [Vec<[f64; 4]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds(ROUNDS) {
         for (side, samples) in sides.iter().zip(&mut samples) {
-            let times = side.round(scratch, round)?;
+            let times = side.measure_round(scratch, round)?;
             if round > 0 {
                 samples.push(times);
             }
@@ -226,7 +226,7 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
     let tar = median(tar.collect::<anyhow::Result<_>>()?);
     let mut starts = Vec::new();
     for side in sides {
-        starts.push(side.starts(scratch)?);
+        starts.push(side.measure_container_starts(scratch)?);
     }
     let rows = ["pull", "save", "load", "push"].iter().enumerate().map(|(at, what)| {
         let [ours, theirs] = [&samples[0], &samples[1]].map(|all| median(all.iter().map(|times| times[at]).collect()));
@@ -238,7 +238,7 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    table(&["an image of 300 MiB", "Berth ms", "docker ms", "ratio"], &rows);
+    print_table(&["an image of 300 MiB", "Berth ms", "docker ms", "ratio"], &rows);
     println!("\n`tar` unpacks the same layers, as many at once as there are processors, and syncs in {tar:.0} ms");
     let rows = sides.iter().zip(starts).map(|(side, [alone, during_pull])| {
         vec![
@@ -249,6 +249,6 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    table(&["start of a container, ms", "alone", "while it pulls", "ratio"], &rows);
+    print_table(&["start of a container, ms", "alone", "while it pulls", "ratio"], &rows);
     Ok(())
 }

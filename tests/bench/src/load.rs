@@ -10,10 +10,10 @@ use berth_harness::request;
 use crate::stats::{cpu_seconds, from_env};
 
 /// Seconds per measurement, unless overridden by `BERTH_BENCH_SECONDS`.
-const SECONDS: u32 = 5;
+const DEFAULT_DURATION_SECS: u32 = 5;
 
-pub(crate) fn seconds() -> u32 {
-    from_env("BERTH_BENCH_SECONDS").unwrap_or(SECONDS)
+pub(crate) fn measurement_seconds() -> u32 {
+    from_env("BERTH_BENCH_SECONDS").unwrap_or(DEFAULT_DURATION_SECS)
 }
 
 /// The default value size.
@@ -78,7 +78,7 @@ pub(crate) fn load_with_value_size(
         .args([
             "-t1",
             &format!("-c{connections}"),
-            &format!("-d{}s", seconds()),
+            &format!("-d{}s", measurement_seconds()),
             "--timeout",
             "5s",
             "-s",
@@ -109,7 +109,7 @@ pub(crate) fn load_with_value_size(
 }
 
 /// Writes the key that the loads use.
-pub(crate) fn put_one(address: SocketAddr) -> anyhow::Result<()> {
+pub(crate) fn create_benchmark_key(address: SocketAddr) -> anyhow::Result<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let body = format!("value={}", "x".repeat(VALUE_BYTES));
     let response = request(address, "PUT", "/v2/keys/bench", &form, body.as_bytes())?;
@@ -138,7 +138,7 @@ pub(crate) fn best_of_two(
 }
 
 /// A table row that compares Berth with etcd under the same load.
-pub(crate) fn row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<String> {
+pub(crate) fn comparison_row(label: &str, ours: &LoadResult, theirs: &LoadResult) -> Vec<String> {
     vec![
         label.to_owned(),
         format!("{:.0}", ours.per_second),

@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use containers::Part;
+use containers::BenchSelection;
 use stats::rounds;
 
 const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers \
@@ -46,23 +46,23 @@ fn main() -> ExitCode {
         berth_harness::set_reference_root(directory);
     }
     let result = match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => store::run().and_then(|()| containers::run(Part::All)),
+        [] => store::run().and_then(|()| containers::run(BenchSelection::All)),
         ["store"] => store::run(),
-        ["watches"] => store::watches(),
+        ["watches"] => store::run_watch_benchmark(),
         ["v3"] => v3::run(),
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
-        ["kills"] => cluster::kills(rounds(cluster::KILLS)),
+        ["kills"] => cluster::measure_leader_failover(rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
-        ["growth"] => sizes::run(&sizes::PARTS),
+        ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),
         ["growth", part] => sizes::run(&[part]),
         ["soak", minutes] => soak::run(minutes),
         ["--plot"] => growth::run(Path::new("docs/plots")),
         ["--plot", directory] => growth::run(Path::new(directory)),
-        ["containers"] => containers::run(Part::All),
+        ["containers"] => containers::run(BenchSelection::All),
         ["images"] => images::run(),
         ["builds"] => builds::run(),
-        ["containers", "bytes"] => containers::run(Part::Throughput),
+        ["containers", "bytes"] => containers::run(BenchSelection::Throughput),
         [containers_commands::TIME_SUBCOMMAND, rest @ ..] => containers_commands::time_commands(rest),
         _ => {
             eprintln!("{USAGE}");

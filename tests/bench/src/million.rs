@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
 
-use crate::stats::{cpu_seconds, from_env, table};
+use crate::stats::{cpu_seconds, from_env, print_table};
 
 /// The number of keys with 64-byte values (override with `BERTH_BENCH_KEYS`), and of directories that they
 /// are spread over.
@@ -55,12 +55,12 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     let leader = cluster.client(cluster.leader());
     let first_term = term(leader)?;
     let cluster_rate = import(berth, leader, &file, keys)?;
-    table(
+    print_table(
         &[&format!("import of {keys} keys"), "thousand per second"],
         &[("one member", single_rate), ("three members", cluster_rate)]
             .map(|(into, rate)| vec![into.to_owned(), format!("{rate:.1}")]),
     );
-    table(
+    print_table(
         &[
             "request to the leader",
             "takes",
@@ -68,7 +68,7 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
             "more than alone",
             "longest",
         ],
-        &large_requests(berth, &cluster, &scratch)?,
+        &measure_large_requests(berth, &cluster, &scratch)?,
     );
     println!("\nelections since before the import: {}", term(leader)? - first_term);
     Ok(())
@@ -116,7 +116,7 @@ fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<
     Ok(())
 }
 
-fn large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
+fn measure_large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -> anyhow::Result<Vec<Vec<String>>> {
     let leader = cluster.client(cluster.leader());
     let send = |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
     let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGE_VALUE_BYTES)));
@@ -176,7 +176,7 @@ fn measure_with_background(
                 .map(|other| scope.spawn(move || run_background_client(leader, other, schedule, is_done)))
         });
         let others: Vec<_> = others.collect();
-        let duration = fill_window(pause, request);
+        let duration = repeat_for_measurement_window(pause, request);
         is_done.store(true, Ordering::Relaxed);
         let mut latencies = Vec::new();
         for other in others {
@@ -189,7 +189,7 @@ fn measure_with_background(
 }
 
 /// Repeats the request with `pause` between runs until the window ends; with no pause given, sends it once.
-fn fill_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
+fn repeat_for_measurement_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
     let (end, mut slowest) = (Instant::now() + MEASUREMENT_WINDOW, Duration::ZERO);
     loop {
         let started = Instant::now();

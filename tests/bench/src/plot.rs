@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 400.0;
-const LEFT: f64 = 80.0;
-const RIGHT: f64 = 20.0;
-const TOP: f64 = 50.0;
-const BOTTOM: f64 = 60.0;
+const MARGIN_LEFT: f64 = 80.0;
+const MARGIN_RIGHT: f64 = 20.0;
+const MARGIN_TOP: f64 = 50.0;
+const MARGIN_BOTTOM: f64 = 60.0;
 /// A palette that is safe for red-green colour blindness.
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7"];
 
@@ -29,7 +29,7 @@ struct Axis {
 
 impl Axis {
     /// Logarithmic when the values span more than a factor of 20.
-    fn of(values: impl Iterator<Item = f64> + Clone) -> Self {
+    fn from_values(values: impl Iterator<Item = f64> + Clone) -> Self {
         let low = values.clone().fold(f64::INFINITY, f64::min);
         let high = values.fold(f64::NEG_INFINITY, f64::max);
         let logarithmic = low > 0.0 && high / low > 20.0;
@@ -83,27 +83,27 @@ fn tick_label(value: f64) -> String {
 }
 
 /// The chart as an SVG document.
-pub(crate) fn svg(chart: &Chart) -> String {
+pub(crate) fn render_svg(chart: &Chart) -> String {
     let points = || chart.series.iter().flat_map(|(_, points)| points.iter().copied());
     let (x_axis, y_axis) = (
-        Axis::of(points().map(|point| point.0)),
-        Axis::of(points().map(|point| point.1)),
+        Axis::from_values(points().map(|point| point.0)),
+        Axis::from_values(points().map(|point| point.1)),
     );
-    let x = |value: f64| LEFT + x_axis.position(value) * (WIDTH - LEFT - RIGHT);
-    let y = |value: f64| HEIGHT - BOTTOM - y_axis.position(value) * (HEIGHT - TOP - BOTTOM);
+    let x = |value: f64| MARGIN_LEFT + x_axis.position(value) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT);
+    let y = |value: f64| HEIGHT - MARGIN_BOTTOM - y_axis.position(value) * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM);
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"12\">\n\
          <rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"#fff\"/>\n\
-         <text x=\"{LEFT}\" y=\"20\" font-size=\"15\">{}</text>\n",
+         <text x=\"{MARGIN_LEFT}\" y=\"20\" font-size=\"15\">{}</text>\n",
         chart.title
     );
-    let (bottom, right) = (HEIGHT - BOTTOM, WIDTH - RIGHT);
+    let (bottom, right) = (HEIGHT - MARGIN_BOTTOM, WIDTH - MARGIN_RIGHT);
     for tick in y_axis.ticks() {
         let at = y(tick);
         let _ = writeln!(
             text,
-            "<path d=\"M{LEFT} {at:.1}H{right}\" stroke=\"#ddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
-            LEFT - 6.0,
+            "<path d=\"M{MARGIN_LEFT} {at:.1}H{right}\" stroke=\"#ddd\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
+            MARGIN_LEFT - 6.0,
             at + 4.0,
             tick_label(tick)
         );
@@ -112,7 +112,7 @@ pub(crate) fn svg(chart: &Chart) -> String {
         let at = x(tick);
         let _ = writeln!(
             text,
-            "<path d=\"M{at:.1} {TOP}V{bottom}\" stroke=\"#eee\"/><text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
+            "<path d=\"M{at:.1} {MARGIN_TOP}V{bottom}\" stroke=\"#eee\"/><text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             bottom + 16.0,
             tick_label(tick)
         );
@@ -121,10 +121,10 @@ pub(crate) fn svg(chart: &Chart) -> String {
         text,
         "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>\n\
          <text transform=\"translate(16 {}) rotate(-90)\" text-anchor=\"middle\">{}</text>",
-        (LEFT + right) / 2.0,
+        (MARGIN_LEFT + right) / 2.0,
         HEIGHT - 18.0,
         chart.x_label,
-        (TOP + bottom) / 2.0,
+        (MARGIN_TOP + bottom) / 2.0,
         chart.y_label
     );
     for ((at, (name, points)), colour) in chart.series.iter().enumerate().zip(COLOURS.iter().cycle()) {
@@ -146,7 +146,7 @@ pub(crate) fn svg(chart: &Chart) -> String {
             );
         }
         #[allow(clippy::cast_precision_loss, reason = "a handful of series")]
-        let left = LEFT + 10.0 + 190.0 * at as f64;
+        let left = MARGIN_LEFT + 10.0 + 190.0 * at as f64;
         let _ = writeln!(text, "<text x=\"{left}\" y=\"40\" fill=\"{colour}\">{name}</text>");
     }
     text.push_str("</svg>\n");

@@ -8,7 +8,7 @@ use anyhow::{anyhow, ensure};
 use berth_harness::{Cluster, EtcdCluster, Scratch, request};
 use serde_json::{Value, json};
 
-use crate::stats::{cpu_seconds, table};
+use crate::stats::{cpu_seconds, print_table};
 
 const CONTAINERS_PER_HOST: usize = 100;
 /// The lease TTL in seconds, longer than the benchmark runs.
@@ -18,9 +18,9 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The simulated clock skew between two hosts.
 const CLOCK_SKEW: Duration = Duration::from_micros(500);
 /// The number of renewal intervals to measure.
-const PERIODS: usize = 3;
+const MEASURED_RENEW_INTERVALS: usize = 3;
 
-fn lease(host: usize) -> String {
+fn host_lease_key(host: usize) -> String {
     format!("/_berth/leases/host{host}")
 }
 
@@ -36,7 +36,7 @@ fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
 /// Registers the names through one member, host by host.
 pub(crate) fn register(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     for (host, names) in names.chunks(CONTAINERS_PER_HOST).enumerate() {
-        let lease = lease(host);
+        let lease = host_lease_key(host);
         transact(
             member,
             &[json!({"action": "set", "key": lease, "value": "own", "ttl": TTL})],
@@ -59,7 +59,7 @@ struct Members {
 impl Members {
     fn put(&self, host: usize, body: &str) -> anyhow::Result<()> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
-        let target = format!("/v2/keys{}", lease(host));
+        let target = format!("/v2/keys{}", host_lease_key(host));
         let member = self.clients[host % self.clients.len()];
         let response = request(member, "PUT", &target, &form, body.as_bytes())?;
         ensure!(response.status < 300, "{target}: {}", response.text());
@@ -84,7 +84,7 @@ impl Members {
         let all: Vec<usize> = (0..hosts).collect();
         let renewing = self.cpu_percent(|started| {
             let mut second = started;
-            for _ in 0..PERIODS {
+            for _ in 0..MEASURED_RENEW_INTERVALS {
                 for due in all.chunks(per_second) {
                     wait_until(second);
                     self.renew(due)?;
@@ -124,7 +124,7 @@ fn wait_until(time: Instant) {
 
 /// Compares the CPU usage of Berth and of three etcd members, idle and while each host renews its lease
 /// through one member.
-pub(crate) fn renewals(cluster: &Cluster, names: usize) -> anyhow::Result<()> {
+pub(crate) fn measure_lease_renewal_cpu(cluster: &Cluster, names: usize) -> anyhow::Result<()> {
     let hosts = names.div_ceil(CONTAINERS_PER_HOST);
     let ours = Members {
         clients: cluster.clients(),
@@ -152,7 +152,7 @@ pub(crate) fn renewals(cluster: &Cluster, names: usize) -> anyhow::Result<()> {
             format!("{:.2}", own / their),
         ]
     };
-    table(
+    print_table(
         &[&title, "Berth", "etcd", "ratio"],
         &[row("nothing to do", 0), row("renewals", 1)],
     );

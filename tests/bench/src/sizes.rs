@@ -8,8 +8,8 @@ use anyhow::{Context, bail, ensure};
 use berth_harness::{Berth, Engine, Scratch, Store, busybox_rootfs, enter_new_netns, request, request_unix_within};
 
 use crate::containers::JSON;
-use crate::stats::{median, table};
-use crate::store::fill;
+use crate::stats::{median, print_table};
+use crate::store::populate_keys;
 
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
@@ -28,21 +28,21 @@ const SUBNET: &str = "10.238.0.0/16";
 const POOL: &str = "base=10.240.0.0/14,size=24";
 
 /// The benchmarks that can be run individually.
-pub(crate) const PARTS: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
+pub(crate) const BENCHMARK_NAMES: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
 
 /// Prints each part's table as soon as it is ready, since the whole run takes minutes.
 pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     enter_new_netns();
     let berth = Berth::new(crate::berth_program()?);
-    let show = |rows: Vec<Vec<String>>| table(&["what", "sizes", "small", "middle", "large"], &rows);
+    let show = |rows: Vec<Vec<String>>| print_table(&["what", "sizes", "small", "middle", "large"], &rows);
     for part in parts {
         match *part {
-            "containers" => show(containers(&berth)?),
-            "networks" => show(vec![networks(&berth)?]),
-            "keys" => show(keys(&berth)?),
-            "logs" => show(vec![logs(&berth)?]),
+            "containers" => show(measure_container_scaling(&berth)?),
+            "networks" => show(vec![measure_network_scaling(&berth)?]),
+            "keys" => show(measure_key_scaling(&berth)?),
+            "logs" => show(vec![measure_log_scaling(&berth)?]),
             "million" => crate::million::run(&berth)?,
-            _ => bail!("{part}: the parts are {}", PARTS.join(", ")),
+            _ => bail!("{part}: the parts are {}", BENCHMARK_NAMES.join(", ")),
         }
     }
     Ok(())
@@ -72,7 +72,7 @@ fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
 }
 
 /// Measures starting a registered container while many others run, and an engine boot that restarts them all.
-fn containers(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
+fn measure_container_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--store", &store.url(), "--stop-containers"]);
@@ -126,7 +126,7 @@ fn wait_until_running(socket: &Path, count: usize) -> anyhow::Result<()> {
     }
 }
 
-fn networks(berth: &Berth) -> anyhow::Result<Vec<String>> {
+fn measure_network_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--default-address-pool", POOL]);
     let (mut results, mut existing) = (Vec::new(), 0);
@@ -146,12 +146,12 @@ fn networks(berth: &Berth) -> anyhow::Result<Vec<String>> {
 }
 
 /// Measures how much listing all keys delays another client, and the import rate.
-fn keys(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
+fn measure_key_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let (mut max_latency, mut imports) = (Vec::new(), Vec::new());
     for size in KEYS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
-        fill(store.address(), size)?;
+        populate_keys(store.address(), size)?;
         max_latency.push(read_latency_during_listing(store.address())?);
         let file = scratch.join("keys").display().to_string();
         berth
@@ -198,7 +198,7 @@ fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
 }
 
 /// `docker logs --since` for the last lines of a long log.
-fn logs(berth: &Berth) -> anyhow::Result<Vec<String>> {
+fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &[]);
     import(berth, &engine, &scratch);

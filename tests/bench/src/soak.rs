@@ -47,7 +47,7 @@ struct ResourceUsage {
 }
 
 impl ResourceUsage {
-    fn of(process: u32, data: &Path) -> ResourceUsage {
+    fn measure(process: u32, data: &Path) -> ResourceUsage {
         let descriptors = std::fs::read_dir(format!("/proc/{process}/fd")).map_or(0, Iterator::count);
         ResourceUsage {
             memory_mib: resident_mebibytes(process),
@@ -147,7 +147,7 @@ fn take_sample(cluster: &Cluster, started: Instant) -> UsageSample {
     UsageSample {
         at: started.elapsed(),
         members: members
-            .map(|(process, member)| ResourceUsage::of(process, &member.data))
+            .map(|(process, member)| ResourceUsage::measure(process, &member.data))
             .collect(),
     }
 }
@@ -169,7 +169,7 @@ fn print_progress(label: &str, sample: &UsageSample, clients: &Clients, watches:
     println!("{text}");
 }
 
-fn outcome(watching: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
+fn join_watch_thread(watching: JoinHandle<anyhow::Result<()>>) -> anyhow::Result<()> {
     watching
         .join()
         .map_err(|_| anyhow::anyhow!("the watch thread panicked"))?
@@ -200,7 +200,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     while started.elapsed() < time {
         wait_for(SAMPLE_INTERVAL);
         if watching.is_finished() {
-            outcome(watching)?;
+            join_watch_thread(watching)?;
             bail!("the watch thread exited early");
         }
         samples.push(take_sample(&cluster, started));
@@ -220,7 +220,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     }
     clients.check_all()?;
     watches.finish(clients.write_last_heartbeat()?)?;
-    outcome(watching)?;
+    join_watch_thread(watching)?;
     println!("faults: {}", faults.join(", "));
     if let Some(last) = samples.last() {
         print_progress("the end", last, &clients, &watches);

@@ -31,16 +31,16 @@ pub(crate) fn cpu_seconds(process: u32) -> f64 {
 
 /// Resident memory of a process in MiB.
 pub(crate) fn resident_mebibytes(process: u32) -> f64 {
-    mebibytes(process, "VmRSS:")
+    proc_status_mebibytes(process, "VmRSS:")
 }
 
 /// Anonymous resident memory in MiB, which excludes file pages that the kernel can share and drop.
 pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
-    mebibytes(process, "RssAnon:")
+    proc_status_mebibytes(process, "RssAnon:")
 }
 
 /// The files that a process has mapped: its program and its libraries.
-pub(crate) fn mapped_code(process: u32) -> std::io::Result<Vec<String>> {
+pub(crate) fn mapped_executable_files(process: u32) -> std::io::Result<Vec<String>> {
     let maps = std::fs::read_to_string(format!("/proc/{process}/maps"))?;
     let code = maps.lines().filter(|line| line.contains(" r-xp "));
     Ok(code
@@ -56,7 +56,7 @@ pub(crate) fn drop_page_cache(path: &str) -> std::io::Result<()> {
     Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
-fn mebibytes(process: u32, field: &str) -> f64 {
+fn proc_status_mebibytes(process: u32, field: &str) -> f64 {
     let text = std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").trim().parse::<f64>().ok());
@@ -70,7 +70,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Prints rows as a Markdown table.
-pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) {
+pub(crate) fn print_table(header: &[&str], rows: &[Vec<String>]) {
     println!("\n| {} |", header.join(" | "));
     println!("|{}", "---|".repeat(header.len()));
     for row in rows {

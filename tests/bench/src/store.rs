@@ -7,8 +7,8 @@ use anyhow::bail;
 use berth_harness::{Berth, Etcd, Scratch, Store, reference_version, request};
 
 use crate::fanout::{self, FanoutResult};
-use crate::load::{LoadResult, TABLE_HEADER, best_of_two, put_one, row, seconds};
-use crate::stats::{resident_mebibytes, table};
+use crate::load::{LoadResult, TABLE_HEADER, best_of_two, comparison_row, create_benchmark_key, measurement_seconds};
+use crate::stats::{print_table, resident_mebibytes};
 
 /// The connection counts to measure.
 const CONNECTIONS: [u32; 3] = [1, 64, 256];
@@ -23,7 +23,7 @@ const REQUESTS: [(&str, &str, &str); 3] = [
 ];
 
 /// Writes the keys over a few connections at once.
-pub(crate) fn fill(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
+pub(crate) fn populate_keys(address: SocketAddr, keys: u32) -> anyhow::Result<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..16)
@@ -56,7 +56,7 @@ fn compare(
     let store = Store::start(berth, &scratch);
     let idle = (resident_mebibytes(store.id()), resident_mebibytes(etcd.id()));
     for address in [etcd.address(), store.address()] {
-        put_one(address)?;
+        create_benchmark_key(address)?;
     }
     let [ours, theirs] = best_of_two(
         [(store.address(), &[store.id()]), (etcd.address(), &[etcd.id()])],
@@ -71,7 +71,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# store: Berth beside etcd {} --enable-v2=true, 64-byte values, {} s each, load by wrk -t1",
         reference_version("etcd"),
-        seconds()
+        measurement_seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();
@@ -80,19 +80,23 @@ pub(crate) fn run() -> anyhow::Result<()> {
         for connections in CONNECTIONS {
             let (ours, theirs, fresh) = compare(&berth, (method, query), connections)?;
             idle = fresh;
-            rows.push(row(&format!("{name}, {connections} connections"), &ours, &theirs));
+            rows.push(comparison_row(
+                &format!("{name}, {connections} connections"),
+                &ours,
+                &theirs,
+            ));
         }
     }
-    table(&TABLE_HEADER, &rows);
+    print_table(&TABLE_HEADER, &rows);
     fan_out(&berth)?;
-    memory(&berth, idle)
+    measure_memory(&berth, idle)
 }
 
 /// Fan-out cases: the number of watchers of one key, and the maximum undelivered writes.
 const FAN_OUTS: [(usize, u64); 5] = [(1, 1), (10, 1), (10, 16), (1_000, 16), (5_000, 16)];
 
 /// Runs only the watch fan-out benchmark.
-pub(crate) fn watches() -> anyhow::Result<()> {
+pub(crate) fn run_watch_benchmark() -> anyhow::Result<()> {
     fan_out(&Berth::new(crate::berth_program()?))
 }
 
@@ -127,7 +131,7 @@ fn fan_out(berth: &Berth) -> anyhow::Result<()> {
             format!("{:.2}", ours.cpu_per_ten_thousand / theirs.cpu_per_ten_thousand),
         ]);
     }
-    table(
+    print_table(
         &[
             "events delivered",
             "Berth events/s",
@@ -141,12 +145,12 @@ fn fan_out(berth: &Berth) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
+fn measure_memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let store = Store::start(berth, &scratch);
-    fill(etcd.address(), KEYS)?;
-    fill(store.address(), KEYS)?;
+    populate_keys(etcd.address(), KEYS)?;
+    populate_keys(store.address(), KEYS)?;
     let full = (resident_mebibytes(store.id()), resident_mebibytes(etcd.id()));
     let row = |label: &str, (ours, theirs): (f64, f64)| {
         vec![
@@ -156,7 +160,7 @@ fn memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
             format!("{:.2}", ours / theirs),
         ]
     };
-    table(
+    print_table(
         &["resident memory", "Berth MiB", "etcd MiB", "ratio"],
         &[
             row("fresh member", idle),

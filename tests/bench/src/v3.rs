@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_etcd3::Message;
 use berth_etcd3::kv::{PutRequest, RangeRequest};
-use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3, reference_version};
+use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3JsonClient, reference_version};
 
-use crate::load::seconds;
+use crate::load::measurement_seconds;
 use crate::stats::{
-    anonymous_mebibytes, cpu_seconds, drop_page_cache, mapped_code, median, resident_mebibytes, rounds, table,
+    anonymous_mebibytes, cpu_seconds, drop_page_cache, mapped_executable_files, median, print_table,
+    resident_mebibytes, rounds,
 };
 
 const CONNECTIONS: &str = "64";
@@ -22,10 +23,10 @@ const KEYS: usize = 100_000;
 /// Rounds per load; the best one is reported.
 const ROUNDS: usize = 5;
 /// How many times the leader is killed, and the timeout for one write before trying the next member.
-const KILLS: usize = 9;
+const LEADER_KILL_COUNT: usize = 9;
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const ROWS: [&str; 9] = [
+const MEASUREMENT_LABELS: [&str; 9] = [
     "Range, requests per second",
     "Range, µs of processor",
     "Put, requests per second",
@@ -46,7 +47,7 @@ struct SingleMember {
 }
 
 /// Berth or a release of etcd.
-struct Contender {
+struct BenchmarkedServer {
     name: String,
     /// One member per entry of [`LOADS`], with the results of its best round.
     loaded: Vec<(SingleMember, Vec<f64>)>,
@@ -57,16 +58,16 @@ struct Contender {
 /// Runs one round of a load. The first result is a rate.
 type Load = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
-const LOADS: [Load; 3] = [ranges, puts, events];
+const LOADS: [Load; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
 
-impl Contender {
+impl BenchmarkedServer {
     /// Takes the measurements that do not depend on machine speed, and starts members for the rest.
-    fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<Contender> {
-        let code = mapped_code(start(Scratch::new()).process)?;
+    fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<BenchmarkedServer> {
+        let code = mapped_executable_files(start(Scratch::new()).process)?;
         code.iter().try_for_each(|path| drop_page_cache(path))?;
-        let others = [memory(&start(Scratch::new()))?, vec![downtime]].concat();
+        let others = [measure_memory(&start(Scratch::new()))?, vec![downtime]].concat();
         let loaded = LOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
-        Ok(Contender { name, loaded, others })
+        Ok(BenchmarkedServer { name, loaded, others })
     }
 
     fn results(&self) -> Vec<f64> {
@@ -78,7 +79,7 @@ impl Contender {
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# v3: 64-byte values, {CONNECTIONS} connections, {} s each, load by h2load -t1",
-        seconds()
+        measurement_seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
     let start = |scratch| {
@@ -90,7 +91,11 @@ pub(crate) fn run() -> anyhow::Result<()> {
             scratch,
         }
     };
-    let mut all = vec![Contender::new("Berth".to_owned(), start, berth_downtime(&berth)?)?];
+    let mut all = vec![BenchmarkedServer::new(
+        "Berth".to_owned(),
+        start,
+        berth_downtime(&berth)?,
+    )?];
     let start = |scratch| {
         let etcd = Etcd::start(&scratch);
         SingleMember {
@@ -100,7 +105,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             scratch,
         }
     };
-    all.push(Contender::new(
+    all.push(BenchmarkedServer::new(
         format!("etcd {}", reference_version("etcd")),
         start,
         etcd_downtime()?,
@@ -120,9 +125,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print(berth: &Contender, peers: &[Contender]) {
+fn print(berth: &BenchmarkedServer, peers: &[BenchmarkedServer]) {
     let (mut header, ours) = (vec!["what", &berth.name], berth.results());
-    let named = ROWS.iter().zip(&ours);
+    let named = MEASUREMENT_LABELS.iter().zip(&ours);
     let mut rows: Vec<_> = named
         .map(|(label, ours)| vec![(*label).to_owned(), format_result(*ours)])
         .collect();
@@ -132,33 +137,33 @@ fn print(berth: &Contender, peers: &[Contender]) {
             row.extend([format_result(theirs), format!("{:.2}", ours / theirs)]);
         }
     }
-    table(&header, &rows);
+    print_table(&header, &rows);
 }
 
 fn format_result(value: f64) -> String {
     format!("{value:.*}", usize::from(value < 100.0))
 }
 
-fn ranges(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    let written = V3::new(member.address).put("key", str::from_utf8(&VALUE)?);
+fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+    let written = V3JsonClient::new(member.address).put("key", str::from_utf8(&VALUE)?);
     written.map_err(anyhow::Error::msg)?;
     let range = RangeRequest {
         key: "key".into(),
         ..RangeRequest::default()
     };
-    requests(member, "Range", &range)
+    measure_requests(member, "Range", &range)
 }
 
-fn puts(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    requests(member, "Put", &put("key".to_owned()))
+fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+    measure_requests(member, "Put", &put("key".to_owned()))
 }
 
-fn events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
+fn measure_watch_events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
     Ok(vec![grpc::block_on(grpc::fan_out(member.address))?])
 }
 
-fn memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    grpc::block_on(grpc::fill(address, KEYS))?;
+fn measure_memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
+    grpc::block_on(grpc::populate_keys(address, KEYS))?;
     let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
     ensure!(grpc::block_on(grpc::list(address))? == KEYS, "keys are missing");
     Ok(vec![filled, anonymous, resident_mebibytes(process)])
@@ -173,12 +178,12 @@ fn put(key: String) -> PutRequest {
 }
 
 /// Measures requests per second and the server's CPU time per request.
-fn requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
+fn measure_requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
     let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
     std::fs::write(&body, berth_grpc::framed(request))?;
     let (done_before, cpu_before, started) = (successful_calls(address, method)?, cpu_seconds(process), Instant::now());
     let load = Command::new("h2load")
-        .args(["-t1", "-c", CONNECTIONS, "-D", &seconds().to_string()])
+        .args(["-t1", "-c", CONNECTIONS, "-D", &measurement_seconds().to_string()])
         .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
         .arg(&body)
         .arg(format!("http://{address}/etcdserverpb.KV/{method}"))
@@ -209,7 +214,7 @@ fn berth_downtime(berth: &Berth) -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(berth, &scratch, 3, &[]);
     cluster.wait_all_healthy();
-    let gaps = (0..rounds(KILLS)).map(|_| {
+    let gaps = (0..rounds(LEADER_KILL_COUNT)).map(|_| {
         let (leader, clients) = (cluster.leader(), cluster.clients());
         let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
@@ -223,7 +228,7 @@ fn etcd_downtime() -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = EtcdCluster::start(&scratch, 3);
     let clients: Vec<SocketAddr> = (0..3).map(|at| cluster.client(at)).collect();
-    let gaps = (0..rounds(KILLS)).map(|_| {
+    let gaps = (0..rounds(LEADER_KILL_COUNT)).map(|_| {
         let leader = cluster.leader();
         let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
@@ -234,9 +239,9 @@ fn etcd_downtime() -> anyhow::Result<f64> {
 }
 
 fn write(address: SocketAddr) -> bool {
-    let client = V3 {
+    let client = V3JsonClient {
         timeout: WRITE_TIMEOUT,
-        ..V3::new(address)
+        ..V3JsonClient::new(address)
     };
     client.put("gap", "1").is_ok()
 }

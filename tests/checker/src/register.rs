@@ -281,7 +281,7 @@ impl Search {
             if next_change.is_some_and(|next| op.change_index() > Some(next)) {
                 continue;
             }
-            let Some(state) = frame.state.after(op.call, op.response) else {
+            let Some(state) = frame.state.apply_operation(op.call, op.response) else {
                 continue;
             };
             if let Some(linearized) = self.linearize(at, state) {
@@ -297,7 +297,7 @@ impl Search {
     fn find_read_only(&self, candidates: &[usize], state: State) -> Option<usize> {
         let changes_nothing = |at: &usize| {
             let op = self.ops[*at];
-            state.after(op.call, op.response) == Some(state)
+            state.apply_operation(op.call, op.response) == Some(state)
         };
         candidates.iter().copied().find(changes_nothing)
     }
@@ -340,7 +340,7 @@ impl Search {
 
 impl State {
     /// The state after an operation with this response; `None` if the response is impossible in the current state.
-    fn after(self, call: Call, response: CallResult) -> Option<State> {
+    fn apply_operation(self, call: Call, response: CallResult) -> Option<State> {
         match response {
             CallResult::Found(found) => (self.cell == Some(found) && call == Call::Read).then_some(self),
             CallResult::Missing => {
@@ -351,15 +351,17 @@ impl State {
             CallResult::CompareFailed => {
                 let cell = self.cell?;
                 match call {
-                    Call::Swap { prev, .. } | Call::CompareDelete(prev) => (!cell.meets(prev)).then_some(self),
+                    Call::Swap { prev, .. } | Call::CompareDelete(prev) => {
+                        (!cell.satisfies_condition(prev)).then_some(self)
+                    }
                     Call::Read | Call::Set(_) | Call::Create(_) | Call::Update(_) | Call::Delete | Call::Expire => None,
                 }
             }
-            CallResult::Done { modified, prev } => self.after_done(call, modified, prev),
+            CallResult::Done { modified, prev } => self.apply_successful_write(call, modified, prev),
         }
     }
 
-    fn after_done(self, call: Call, modified: u64, prev: Option<RegisterValue>) -> Option<State> {
+    fn apply_successful_write(self, call: Call, modified: u64, prev: Option<RegisterValue>) -> Option<State> {
         if self.cell != prev || modified <= self.last_index {
             return None;
         }
@@ -369,9 +371,11 @@ impl State {
             Call::Set(value) => Some(written(value)),
             Call::Create(value) => prev.is_none().then(|| Some(written(value)))?,
             Call::Update(value) => prev.map(|_| Some(written(value)))?,
-            Call::Swap { value, prev: expected } => prev?.meets(expected).then(|| Some(written(value)))?,
+            Call::Swap { value, prev: expected } => {
+                prev?.satisfies_condition(expected).then(|| Some(written(value)))?
+            }
             Call::Delete | Call::Expire => prev.map(|_| None)?,
-            Call::CompareDelete(expected) => prev?.meets(expected).then_some(None)?,
+            Call::CompareDelete(expected) => prev?.satisfies_condition(expected).then_some(None)?,
         };
         Some(State {
             cell,
@@ -381,7 +385,7 @@ impl State {
 }
 
 impl RegisterValue {
-    fn meets(self, expected: Compare) -> bool {
+    fn satisfies_condition(self, expected: Compare) -> bool {
         match expected {
             Compare::Value(value) => value == self.value,
             Compare::Index(index) => index == self.modified,

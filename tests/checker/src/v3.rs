@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks a key as the twin of the key without this bit. One transaction writes or deletes both.
-pub const TWIN: u64 = 1 << 62;
+pub const PAIRED_KEY_BIT: u64 = 1 << 62;
 
 /// Marks a key as attached to the lease whose id is in the remaining bits. It is written once, and deleted
 /// only when that lease expires.
-pub const LEASED: u64 = 1 << 61;
+pub const LEASED_KEY_BIT: u64 = 1 << 61;
 
 /// The value of a key and its `mod_revision`.
-pub type Cell = (u64, i64);
+pub type ValueAndRevision = (u64, i64);
 
 /// A client operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum CallOutcome {
     /// The call certainly had no effect.
     Rejected,
     /// The key's state at this revision. For a swap, this means that the comparison failed.
-    Found(i64, Option<Cell>),
+    Found(i64, Option<ValueAndRevision>),
     /// The swap succeeded, leaving the store at this revision.
     Swapped(i64),
 }
@@ -65,7 +65,7 @@ pub struct Event {
     /// Whether the event created the key, so that `create_revision` equals its revision.
     pub is_create: bool,
     /// The event's `prev_kv`.
-    pub previous: Option<Cell>,
+    pub previous: Option<ValueAndRevision>,
 }
 
 /// One response of a watch on all keys.
@@ -115,13 +115,13 @@ pub type RuleViolation = (Rule, String);
 type History = BTreeMap<i64, (u64, Vec<Event>)>;
 
 /// The state of each key after each of its changes.
-type Cells = BTreeMap<(u64, i64), Option<Cell>>;
+type KeyVersions = BTreeMap<(u64, i64), Option<ValueAndRevision>>;
 
 fn require(holds: bool, rule: Rule, describe: impl FnOnce() -> String) -> Result<(), RuleViolation> {
     if holds { Ok(()) } else { Err((rule, describe())) }
 }
 
-fn cell_at(cells: &Cells, key: u64, revision: i64) -> Option<Cell> {
+fn value_at_revision(cells: &KeyVersions, key: u64, revision: i64) -> Option<ValueAndRevision> {
     *cells.range((key, 0)..=(key, revision.max(0))).next_back()?.1
 }
 
@@ -139,7 +139,7 @@ impl Record {
     pub fn check(&self) -> Result<usize, RuleViolation> {
         let history = self.history();
         let events = || history.values().flat_map(|(_, events)| events);
-        let cells: Cells = events()
+        let cells: KeyVersions = events()
             .map(|event| {
                 (
                     (event.key, event.revision),
@@ -176,7 +176,7 @@ impl Record {
         &self,
         response: &RecordedWatchResponse,
         history: &History,
-        cells: &Cells,
+        cells: &KeyVersions,
     ) -> Result<(), RuleViolation> {
         let without_previous = |event: &Event| Event {
             previous: None,
@@ -193,7 +193,7 @@ impl Record {
             format!("watch events differ from the history: {response:?}")
         })?;
         response.events.iter().try_for_each(|event| {
-            let before = cell_at(cells, event.key, event.revision - 1);
+            let before = value_at_revision(cells, event.key, event.revision - 1);
             let is_compacted = event.previous.is_none() && event.revision <= self.compacted;
             let is_correct = (event.previous == before || is_compacted)
                 && event.is_create == (before.is_none() && event.value.is_some());
@@ -202,7 +202,7 @@ impl Record {
     }
 
     /// Checks that each revision is either a swap whose comparison succeeded, or a lease expiry that was due.
-    fn check_writes(&self, history: &History, cells: &Cells) -> Result<(), RuleViolation> {
+    fn check_writes(&self, history: &History, cells: &KeyVersions) -> Result<(), RuleViolation> {
         let possible = self
             .calls
             .iter()
@@ -217,17 +217,21 @@ impl Record {
         for (revision, (first_seen, events)) in history {
             let Event { key, value, .. } = events[0];
             let keys: Vec<_> = events.iter().map(|event| (event.key, event.value)).collect();
-            let twins = [(key, value), (key | TWIN, value)];
-            let is_atomic = keys == twins[..if key & LEASED == 0 { 2 } else { 1 }];
+            let twins = [(key, value), (key | PAIRED_KEY_BIT, value)];
+            let is_atomic = keys == twins[..if key & LEASED_KEY_BIT == 0 { 2 } else { 1 }];
             require(is_atomic, Rule::Watch, || format!("partial transaction: {events:?}"))?;
-            if key & LEASED != 0 && value.is_none() {
-                let promised = self.min_lease_expiry.get(&(key & !LEASED)).copied().unwrap_or(0);
+            if key & LEASED_KEY_BIT != 0 && value.is_none() {
+                let promised = self
+                    .min_lease_expiry
+                    .get(&(key & !LEASED_KEY_BIT))
+                    .copied()
+                    .unwrap_or(0);
                 require(*first_seen >= promised, Rule::Lease, || {
                     format!("{events:?} was seen at {first_seen}, but its lease was valid until {promised}")
                 })?;
                 continue;
             }
-            let before = cell_at(cells, key, revision - 1).map_or(0, |(_, modified)| modified);
+            let before = value_at_revision(cells, key, revision - 1).map_or(0, |(_, modified)| modified);
             let was_requested =
                 possible.contains(&(key, before, value)) && value.is_none_or(|value| written.insert(value));
             require(was_requested, Rule::History, || {
@@ -272,14 +276,14 @@ fn has_written(op: &RecordedCall) -> bool {
     matches!(op.outcome, CallOutcome::Swapped(_)) && op.call != Call::Swap(0, None)
 }
 
-fn check_response(op: &RecordedCall, history: &History, cells: &Cells) -> Result<(), RuleViolation> {
-    let modified = |revision| cell_at(cells, op.key, revision).map_or(0, |(_, modified)| modified);
+fn check_response(op: &RecordedCall, history: &History, cells: &KeyVersions) -> Result<(), RuleViolation> {
+    let modified = |revision| value_at_revision(cells, op.key, revision).map_or(0, |(_, modified)| modified);
     let (fits, rule) = match (op.call, op.outcome) {
         (_, CallOutcome::Unknown | CallOutcome::Rejected) => return Ok(()),
         (call, CallOutcome::Found(revision, cell)) => {
             let has_failed = !matches!(call, Call::Swap(expected, _) if expected == modified(revision));
             (
-                has_failed && cell == cell_at(cells, op.key, revision),
+                has_failed && cell == value_at_revision(cells, op.key, revision),
                 Rule::Linearizable,
             )
         }
@@ -299,7 +303,9 @@ fn check_response(op: &RecordedCall, history: &History, cells: &Cells) -> Result
 
 #[cfg(test)]
 mod tests {
-    use super::{Call, CallOutcome, Event, LEASED, Record, RecordedCall, RecordedWatchResponse, Rule, TWIN};
+    use super::{
+        Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse, Rule,
+    };
 
     /// A valid recording: key 1 is created and updated, and a lease expires at time 90.
     fn valid_record() -> Record {
@@ -310,17 +316,18 @@ mod tests {
             is_create: previous.is_none(),
             previous,
         };
-        let twins = |revision, value, previous| [1, 1 | TWIN].map(|key| event(revision, key, Some(value), previous));
+        let twins =
+            |revision, value, previous| [1, 1 | PAIRED_KEY_BIT].map(|key| event(revision, key, Some(value), previous));
         let leased = [
-            event(4, LEASED | 7, Some(12), None),
-            event(5, LEASED | 7, None, Some((12, 4))),
+            event(4, LEASED_KEY_BIT | 7, Some(12), None),
+            event(5, LEASED_KEY_BIT | 7, None, Some((12, 4))),
         ];
         let events = [twins(2, 10, None), twins(3, 11, Some((10, 2))), leased].concat();
         let calls = [
             (1, Call::Swap(0, Some(10)), CallOutcome::Swapped(2)),
             (1, Call::Swap(2, Some(11)), CallOutcome::Unknown),
             (1, Call::Swap(2, Some(13)), CallOutcome::Found(3, Some((11, 3)))),
-            (LEASED | 7, Call::Swap(0, Some(12)), CallOutcome::Swapped(4)),
+            (LEASED_KEY_BIT | 7, Call::Swap(0, Some(12)), CallOutcome::Swapped(4)),
             (1, Call::Get, CallOutcome::Found(4, Some((11, 3)))),
         ];
         let timed_calls = calls.into_iter().zip((0..).step_by(10));
@@ -366,7 +373,7 @@ mod tests {
                     record
                         .watch_responses
                         .iter_mut()
-                        .for_each(|response| response.events.retain(|event| event.key & TWIN == 0))
+                        .for_each(|response| response.events.retain(|event| event.key & PAIRED_KEY_BIT == 0))
                 },
                 Rule::Watch,
             ),

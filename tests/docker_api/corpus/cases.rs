@@ -13,7 +13,7 @@ use berth_harness::run;
 use super::{BUILD_TIMEOUT, scratch_file};
 
 /// Placeholder for a reason that a developer must fill in.
-pub(super) const UNEXPLAINED: &str = "not explained";
+pub(super) const MISSING_REASON_PLACEHOLDER: &str = "not explained";
 
 /// Errors that need no Dockerfile line number, because the Dockerfile is missing or the problem is outside it.
 const ERRORS_WITHOUT_LINE: [&str; 5] = [
@@ -216,20 +216,22 @@ impl Case {
             Builder::Berth => &mut self.berth,
             Builder::Buildkit => &mut self.buildkit,
         };
-        let why = slot.take().map_or(UNEXPLAINED.to_owned(), |(why, _)| why);
+        let why = slot
+            .take()
+            .map_or(MISSING_REASON_PLACEHOLDER.to_owned(), |(why, _)| why);
         *slot = Some((why, result));
     }
 
     /// Drops builder-specific results that no longer differ.
-    pub(super) fn drop_equal(&mut self) {
+    pub(super) fn remove_redundant_results(&mut self) {
         let dockerd = self.dockerd.clone();
         self.berth = self.berth.take().filter(|(_, result)| *result != dockerd);
         let berth = self.expected(Builder::Berth).to_owned();
         self.buildkit = self.buildkit.take().filter(|(_, result)| *result != berth);
     }
 
-    pub(super) fn is_unexplained(&self) -> bool {
+    pub(super) fn has_unexplained_difference(&self) -> bool {
         let mut results = [&self.berth, &self.buildkit].into_iter().flatten();
-        results.any(|(why, _)| why == UNEXPLAINED)
+        results.any(|(why, _)| why == MISSING_REASON_PLACEHOLDER)
     }
 }

@@ -62,7 +62,7 @@ impl Berth {
 }
 
 /// The value after `name=` in the ready line of a server's log.
-fn ready_value(log: &str, name: &str) -> Option<String> {
+fn ready_line_field(log: &str, name: &str) -> Option<String> {
     let line = log
         .lines()
         .rfind(|line| line.contains("ready") && line.contains(&format!("{name}=")))?;
@@ -76,7 +76,7 @@ fn wait_ready(process: &mut Process, log_offset: usize, name: &str) -> String {
         if let Some(status) = process.exit_status() {
             panic!("the server exited with {status}:\n{log}");
         }
-        ready_value(log.get(log_offset..)?, name)
+        ready_line_field(log.get(log_offset..)?, name)
     })
 }
 
@@ -333,7 +333,7 @@ impl Engine {
     /// Lists the resources that this engine still has on the host.
     #[must_use]
     pub fn leftovers(&self) -> Leftovers {
-        Leftovers::of(&[&self.name, &self.scratch_path.to_string_lossy()])
+        Leftovers::find_by_names(&[&self.name, &self.scratch_path.to_string_lossy()])
     }
 
     /// Stops every container and removes all of this engine's resources from the host, whatever state it is in.

@@ -209,14 +209,18 @@ impl Cluster {
     /// Allocates a name and addresses for a new member without starting it or adding it to the cluster.
     /// Returns its index.
     #[must_use]
-    pub fn prepare(&mut self, scratch: &Scratch) -> usize {
+    pub fn prepare_member(&mut self, scratch: &Scratch) -> usize {
         let address = || SocketAddr::from(([127, 0, 0, 1], free_port()));
-        self.prepare_at(scratch, (None, address(), address()))
+        self.prepare_member_at(scratch, (None, address(), address()))
     }
 
     /// Like `prepare`, with a custom (network namespace, client address, peer address).
     #[must_use]
-    pub fn prepare_at(&mut self, scratch: &Scratch, endpoint: (Option<String>, SocketAddr, SocketAddr)) -> usize {
+    pub fn prepare_member_at(
+        &mut self,
+        scratch: &Scratch,
+        endpoint: (Option<String>, SocketAddr, SocketAddr),
+    ) -> usize {
         let (namespace, client, peer) = endpoint;
         let name = format!("m{}", self.members.len());
         self.members.push(Member {
@@ -238,7 +242,7 @@ impl Cluster {
     /// # Panics
     /// If adding the member fails.
     pub fn join(&mut self, scratch: &Scratch, via: usize) -> usize {
-        let index = self.prepare(scratch);
+        let index = self.prepare_member(scratch);
         let body = format!("{{\"peerURLs\":[\"http://{}\"]}}", self.members[index].peer);
         let added = self.request_json(via, "POST", "/v2/members", &body);
         assert_eq!(added.status, 201, "{}", added.text());

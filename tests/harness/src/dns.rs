@@ -25,7 +25,7 @@ pub struct Dns {
 /// DNS record data, keyed by name and record type.
 pub type Zone = BTreeMap<(String, u16), Vec<Vec<u8>>>;
 
-fn name_bytes(name: &str) -> Vec<u8> {
+fn encode_dns_name(name: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for label in name.split('.').filter(|label| !label.is_empty()) {
         bytes.push(u8::try_from(label.len()).unwrap());
@@ -35,10 +35,10 @@ fn name_bytes(name: &str) -> Vec<u8> {
     bytes
 }
 
-fn srv(port: u16, target: &str) -> Vec<u8> {
+fn encode_srv_record(port: u16, target: &str) -> Vec<u8> {
     let mut data = vec![0, 0, 0, 10];
     data.extend_from_slice(&port.to_be_bytes());
-    data.extend(name_bytes(target));
+    data.extend(encode_dns_name(target));
     data
 }
 
@@ -145,7 +145,7 @@ impl Drop for Dns {
 pub fn srv_zone(name: &str, ports: &[u16]) -> Zone {
     let mut zone = Zone::new();
     // Use `localhost` because members and clients resolve the target with the system resolver.
-    let records = ports.iter().map(|port| srv(*port, "localhost."));
+    let records = ports.iter().map(|port| encode_srv_record(*port, "localhost."));
     zone.insert((name.to_owned(), TYPE_SRV), records.collect());
     zone.insert(("localhost".to_owned(), TYPE_A), vec![vec![127, 0, 0, 1]]);
     zone

@@ -13,7 +13,7 @@ use crate::wait::until;
 /// Timeout for etcd to start serving; allows for a busy disk.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The v2 index of a new member after its startup writes.
-const FIRST_INDEX: u64 = 3;
+const INDEX_AFTER_STARTUP: u64 = 3;
 
 /// A one-member etcd in a scratch directory.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Etcd {
         until("etcd's startup writes", START_TIMEOUT, || {
             let response = crate::request(address, "GET", "/v2/keys", &[], b"").ok()?;
             let index: u64 = response.header("x-etcd-index")?.parse().ok()?;
-            (index >= FIRST_INDEX).then_some(())
+            (index >= INDEX_AFTER_STARTUP).then_some(())
         });
         Self { process, address }
     }

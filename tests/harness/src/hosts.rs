@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
-use crate::{Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app, run, until};
+use crate::{Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app_image, run, until};
 
 /// Timeout for a host to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,7 +122,7 @@ impl Hosts {
                 .unwrap();
             }
             hosts.start_host_with(index, &format!("host{index}"), flags[usize::from(index)]);
-            import_app(&hosts.path(index, ""), &hosts.path(index, "berth.sock"));
+            import_app_image(&hosts.path(index, ""), &hosts.path(index, "berth.sock"));
         }
         hosts
     }
@@ -185,7 +185,7 @@ impl Hosts {
     }
 
     /// Uses this binary for all later host starts and commands.
-    pub fn install(&mut self, berth: &Berth) {
+    pub fn set_binary(&mut self, berth: &Berth) {
         self.berth = berth.clone();
     }
 
@@ -302,7 +302,7 @@ impl Drop for Hosts {
         }
         if !std::thread::panicking() {
             let names: Vec<&str> = to_clean.iter().map(|(_, name)| name.as_str()).collect();
-            Leftovers::of(&names).expect_none();
+            Leftovers::find_by_names(&names).expect_none();
         }
     }
 }

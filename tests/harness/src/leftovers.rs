@@ -11,7 +11,7 @@ pub struct Leftovers(pub BTreeSet<String>);
 impl Leftovers {
     /// Finds all host resources that mention one of `names` (bridge, table, cgroup parent, scratch directory).
     #[must_use]
-    pub fn of(names: &[&str]) -> Self {
+    pub fn find_by_names(names: &[&str]) -> Self {
         let mut found = BTreeSet::new();
         let mut record = |kind: &str, line: &str| {
             if names.iter().any(|name| line.contains(name)) {

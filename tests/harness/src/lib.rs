@@ -39,10 +39,10 @@ pub use process::{CommandOutput, Process, run};
 pub use pty::PtyClient;
 pub use reference_programs::{reference_client_path, reference_command, reference_version, set_reference_root};
 pub use registry::{ProxyRules, Registry, RegistryProxy};
-pub use rootfs::{busybox_rootfs, import_app, tools_rootfs};
+pub use rootfs::{busybox_rootfs, import_app_image, tools_rootfs};
 pub use saved_images::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
-pub use v3::{V3, V3Stream, base64, decode_int64, decode_text};
+pub use v3::{V3JsonClient, V3Stream, base64, decode_int64, decode_text};
 pub use wait::{eventually, until};
 
 /// Whether `BERTH_TEST_FULL=1` is set, which runs the long tests at full size.
@@ -53,7 +53,7 @@ pub fn is_full_run() -> bool {
 
 /// The number of rounds for a long test: `long` with `BERTH_TEST_FULL=1`, otherwise `short`.
 #[must_use]
-pub fn rounds<T>(short: T, long: T) -> T {
+pub fn short_or_full<T>(short: T, long: T) -> T {
     if is_full_run() { long } else { short }
 }
 
@@ -72,7 +72,7 @@ pub fn skip(reason: &str) {
 #[allow(clippy::print_stdout, reason = "the seed is shown when the test fails")]
 pub fn seed(fixed: u64) -> u64 {
     let from_env = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
-    let seed = from_env.unwrap_or_else(|_| rounds(fixed, fastrand::u64(..)));
+    let seed = from_env.unwrap_or_else(|_| short_or_full(fixed, fastrand::u64(..)));
     println!("to repeat this run: BERTH_FAULT_SEED={seed}");
     seed
 }

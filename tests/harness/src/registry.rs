@@ -52,17 +52,17 @@ impl Registry {
             blobs.display()
         );
         std::fs::write(&config, text).unwrap();
-        let process = serve(&config);
+        let process = spawn_registry(&config);
         let registry = Self {
             process,
             address,
             config,
         };
-        registry.wait();
+        registry.wait_until_listening();
         registry
     }
 
-    fn wait(&self) {
+    fn wait_until_listening(&self) {
         until("a registry to listen", START_TIMEOUT, || {
             TcpStream::connect(self.address).ok()
         });
@@ -71,8 +71,8 @@ impl Registry {
     /// Kills the registry and restarts it with the same address and storage.
     pub fn kill_and_restart(&mut self) {
         self.process.kill();
-        self.process = serve(&self.config);
-        self.wait();
+        self.process = spawn_registry(&self.config);
+        self.wait_until_listening();
     }
 
     /// The listen address, which is also the prefix of its image names.
@@ -82,7 +82,7 @@ impl Registry {
     }
 }
 
-fn serve(config: &Path) -> Process {
+fn spawn_registry(config: &Path) -> Process {
     let mut command = Command::new("docker-registry");
     Process::start(command.arg("serve").arg(config), &config.with_extension("log"))
 }

@@ -37,7 +37,7 @@ pub fn busybox_rootfs(dir: &Path) -> PathBuf {
     }
     append_entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
     for applet in APPLETS {
-        let mut header = header(EntryType::Symlink, 0o777, 0);
+        let mut header = tar_header(EntryType::Symlink, 0o777, 0);
         tar.append_link(&mut header, format!("bin/{applet}"), "busybox")
             .unwrap();
     }
@@ -70,7 +70,7 @@ pub fn busybox_rootfs(dir: &Path) -> PathBuf {
 ///
 /// # Panics
 /// If the import fails.
-pub fn import_app(dir: &Path, socket: &Path) {
+pub fn import_app_image(dir: &Path, socket: &Path) {
     let archive = std::fs::read(busybox_rootfs(dir)).unwrap();
     let response = crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
     assert!(response.text().contains(r#""status":"sha256:"#), "{}", response.text());
@@ -114,7 +114,7 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
         let mode = if name.ends_with("tmp/") { 0o1777 } else { 0o755 };
         append_entry(&mut tar, name, EntryType::Directory, mode, b"");
     }
-    let mut home = header(EntryType::Directory, 0o755, 0);
+    let mut home = tar_header(EntryType::Directory, 0o755, 0);
     home.set_uid(1000);
     home.set_gid(1000);
     tar.append_data(&mut home, "home/node/", &b""[..]).unwrap();
@@ -140,14 +140,14 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
         ("usr/bin/env".to_owned(), "/bin/env"),
     ]);
     for (name, target) in applets.chain(tools) {
-        let mut header = header(EntryType::Symlink, 0o777, 0);
+        let mut header = tar_header(EntryType::Symlink, 0o777, 0);
         tar.append_link(&mut header, name, target).unwrap();
     }
     tar.finish().unwrap();
     path
 }
 
-fn header(kind: EntryType, mode: u32, size: u64) -> Header {
+fn tar_header(kind: EntryType, mode: u32, size: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(mode);
@@ -159,6 +159,6 @@ fn header(kind: EntryType, mode: u32, size: u64) -> Header {
 }
 
 fn append_entry(tar: &mut Builder<std::fs::File>, name: &str, kind: EntryType, mode: u32, data: &[u8]) {
-    let mut header = header(kind, mode, data.len() as u64);
+    let mut header = tar_header(kind, mode, data.len() as u64);
     tar.append_data(&mut header, name, data).unwrap();
 }

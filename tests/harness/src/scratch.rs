@@ -22,7 +22,7 @@ const PORT_COUNT: u16 = 16_000;
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
 /// One abstract Unix socket, held as a lock, per port that this process has reserved.
-static RESERVED: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
+static PORT_LOCKS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
 
 /// A temporary directory and names for bridge, table, cgroup and subnet that no other test uses.
 #[derive(Debug)]
@@ -126,7 +126,7 @@ fn reserve(port: u16) -> bool {
     let Ok(lock_socket) = UnixDatagram::bind_addr(&name) else {
         return false;
     };
-    RESERVED
+    PORT_LOCKS
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .push(lock_socket);

@@ -11,7 +11,7 @@ use crate::http::{Stream, request_within};
 
 /// A v3 JSON client for one member.
 #[derive(Clone, Debug)]
-pub struct V3 {
+pub struct V3JsonClient {
     /// The member's client address.
     pub address: SocketAddr,
     /// The auth token; empty if unauthenticated.
@@ -39,11 +39,11 @@ pub fn decode_int64(field: &Value) -> i64 {
     field.as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-impl V3 {
+impl V3JsonClient {
     /// Creates a client without credentials.
     #[must_use]
-    pub fn new(address: SocketAddr) -> V3 {
-        V3 {
+    pub fn new(address: SocketAddr) -> V3JsonClient {
+        V3JsonClient {
             address,
             token: String::new(),
             timeout: Duration::from_secs(30),

@@ -4,12 +4,12 @@
 use berth_harness::until;
 use serde_json::Value;
 
-use super::World;
+use super::RandomClusterTest;
 use super::users::LOCAL_SOCKET;
 use crate::processes::{kill_process, sleep_processes};
 use crate::{TIMEOUT, shell};
 
-impl World {
+impl RandomClusterTest {
     pub(super) fn inject_fault(&mut self) {
         let host_index = self.random.u8(..self.count);
         if self.powered_off.contains(&host_index) {
@@ -90,7 +90,11 @@ impl World {
             .iter()
             .filter(|process| process.host == host_index)
         {
-            process.keeper().into_iter().chain([process.pid]).for_each(kill_process);
+            process
+                .keeper_pid()
+                .into_iter()
+                .chain([process.pid])
+                .for_each(kill_process);
         }
         self.powered_off.insert(host_index);
     }

@@ -11,7 +11,7 @@ use berth_harness::until;
 use serde_json::Value;
 
 use super::users::{CLUSTER_SOCKET, LOCAL_SOCKET};
-use super::{Container, ExpectedState, World};
+use super::{Container, ExpectedState, RandomClusterTest};
 use crate::processes::{SleepProcess, sleep_processes};
 use crate::store_request;
 
@@ -58,7 +58,7 @@ impl fmt::Display for Violation {
     }
 }
 
-impl World {
+impl RandomClusterTest {
     pub(super) fn check(&self) {
         let violation = Violation(RefCell::default());
         until(&violation, SETTLE_TIMEOUT, || {

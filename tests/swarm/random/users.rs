@@ -2,13 +2,13 @@
 
 use berth_harness::{CommandOutput, request_unix};
 
-use super::{Container, ExpectedState, World};
+use super::{Container, ExpectedState, RandomClusterTest};
 use crate::processes::sleep_processes;
 
 pub(super) const CLUSTER_SOCKET: &str = "cluster.sock";
 pub(super) const LOCAL_SOCKET: &str = "berth.sock";
 
-impl World {
+impl RandomClusterTest {
     /// The hosts that are running and definitely in the cluster.
     pub(super) fn usable_hosts(&self) -> Vec<u8> {
         (0..self.count)
@@ -26,10 +26,10 @@ impl World {
         let container = self.random.choice(existing.collect::<Vec<_>>());
         match (self.random.u8(..100), container) {
             (0..12, _) => self.put(host_index),
-            (12..18, _) => self.build(host_index),
+            (12..18, _) => self.build_image(host_index),
             (18..28, _) => self.drain(host_index),
             (28..36, _) => self.leave_or_join(host_index),
-            (36..58, _) | (_, None) => self.run(host_index),
+            (36..58, _) | (_, None) => self.run_container(host_index),
             (58..66, Some(index)) => self.stop_or_remove(host_index, index, &["stop"], ExpectedState::Stopped),
             (66..74, Some(index)) => self.stop_or_remove(host_index, index, &["rm", "-f"], ExpectedState::Removed),
             (74..80, Some(index)) => self.update(host_index, index),
@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    fn build(&self, host_index: u8) {
+    fn build_image(&self, host_index: u8) {
         let context = self.hosts.path(host_index, "context");
         std::fs::create_dir_all(&context).unwrap();
         std::fs::write(
@@ -154,7 +154,7 @@ impl World {
         }
     }
 
-    fn run(&mut self, host_index: u8) {
+    fn run_container(&mut self, host_index: u8) {
         let (name, is_single) = (format!("c{}", self.serial), self.random.u8(..3) == 0);
         let marker = 2 * self.serial + u32::from(is_single);
         // A volume of a host that has left is unknown to the cluster, and its name is free.

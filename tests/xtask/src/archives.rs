@@ -62,7 +62,7 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<Path
 }
 
 /// Builds the `berth/store` image for `docker load`, containing the binary and this system's C library.
-pub(crate) fn image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
     fs::copy(binary, with_parent_dir(root.join("usr/bin/berth"))?)?;

@@ -44,25 +44,25 @@ pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 pub(crate) fn run_with(arguments: &[&str], environment: &[(&str, &str)]) -> anyhow::Result<()> {
-    timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
+    run_timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
 }
 
 /// Runs a build and returns cargo's JSON messages, which include one per artifact.
 pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
-    artifacts(arguments, command(arguments))
+    run_build_command(arguments, command(arguments))
 }
 
 /// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints.
 pub(crate) fn run_build_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
     build.env("RUSTC_WORKSPACE_WRAPPER", root().join("tests/rustc.sh"));
-    artifacts(arguments, build)
+    run_build_command(arguments, build)
 }
 
 /// Like `run_build`, for a prepared command; `arguments` is only for the log.
-pub(crate) fn artifacts(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
+pub(crate) fn run_build_command(arguments: &[&str], mut build: Command) -> anyhow::Result<Vec<Value>> {
     build.arg("--message-format=json").stdout(Stdio::piped());
-    timed(arguments, &mut build)
+    run_timed(arguments, &mut build)
 }
 
 /// Reads cargo's messages, and prints each diagnostic once: a crate and its unit tests have the same ones.
@@ -81,7 +81,7 @@ fn read_messages(output: impl Read) -> Vec<Value> {
 }
 
 /// Runs cargo to completion and returns its JSON messages if stdout is piped.
-fn timed(arguments: &[&str], command: &mut Command) -> anyhow::Result<Vec<Value>> {
+fn run_timed(arguments: &[&str], command: &mut Command) -> anyhow::Result<Vec<Value>> {
     let line = format!("cargo {}", arguments.join(" "));
     println!("\n== {line}");
     let started = Instant::now();

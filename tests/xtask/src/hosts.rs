@@ -63,7 +63,7 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
     }
     packages::install(packages::FOR_HOSTS)?;
     let artifacts = package::build("release")?;
-    let newer = package::newer(&artifacts.package)?;
+    let newer = package::repack_with_higher_version(&artifacts.package)?;
     let scripts = cargo::root().join("tests/hosts");
     let disks = cargo::root().join("target/hosts");
     let is_selected = |name: &str, kind: &[&str]| {
@@ -89,7 +89,7 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
         for (case, case_scripts) in CASES.into_iter().filter(|(case, _)| is_selected(case, &cases)) {
             let disk = disks.join(release);
             build(release, &disk, extras)?;
-            let mut boot = boot(&scripts, &disk, case_scripts);
+            let mut boot = vm_boot_command(&scripts, &disk, case_scripts);
             boot.args([
                 &artifacts.package,
                 &newer,
@@ -125,7 +125,7 @@ fn run_case(name: String, command: &mut Command) -> anyhow::Result<Option<String
 }
 
 /// Builds the command that boots a VM and runs `case_scripts`; the caller appends their input files.
-fn boot(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
+fn vm_boot_command(scripts: &Path, disk: &Path, case_scripts: &[&str]) -> Command {
     let mut boot = Command::new(scripts.join("run.sh"));
     boot.args(["-t", CASE_TIMEOUT_SECS]);
     let cases = scripts.join("cases");

@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         "check" => check(),
         "test" if rest.is_empty() => test(),
         "test" => suite::run(&Selection::Named(rest)),
-        "ci" => test().and_then(|()| dependency_rules()),
+        "ci" => test().and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
         "package" => package::build(rest.first().map_or("dist", String::as_str)).map(|artifacts| {
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             }
         }),
         "hosts" => hosts::run(&rest),
-        "doc" => document(),
+        "doc" => build_docs(),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);
@@ -88,12 +88,12 @@ fn test() -> anyhow::Result<()> {
     check_format()?;
     // rustdoc takes two minutes, so only the full run includes it.
     if is_full_run() {
-        document()?;
+        build_docs()?;
     }
     suite::run(&Selection::All)
 }
 
-fn dependency_rules() -> anyhow::Result<()> {
+fn run_cargo_deny() -> anyhow::Result<()> {
     let is_installed = Command::new("cargo-deny")
         .arg("--version")
         .output()
@@ -125,6 +125,6 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn document() -> anyhow::Result<()> {
+fn build_docs() -> anyhow::Result<()> {
     cargo::run_with(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])
 }

@@ -34,7 +34,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
     fs::copy(&binary, source.join("usr/bin/berth"))?;
     run(Command::new(&binary).arg("__manual").arg(&source))?;
     let archive = archives::build_tarball(&source, &out_dir)?;
-    let image = archives::image(&binary, &out_dir)?;
+    let image = archives::build_store_image(&binary, &out_dir)?;
     fs::write(source.join("debian/changelog"), changelog()?)?;
     run(Command::new("debian/rules").arg("binary").current_dir(&source))?;
     fs::remove_dir_all(&source)?;
@@ -50,7 +50,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
 }
 
 /// Repacks the package with a higher version, for upgrade tests.
-pub(crate) fn newer(package: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn repack_with_higher_version(package: &Path) -> anyhow::Result<PathBuf> {
     let tree = package.with_extension("tree");
     run(Command::new("dpkg-deb").arg("-R").args([package, &tree]))?;
     let control = tree.join("DEBIAN/control");

@@ -127,7 +127,7 @@ pub(crate) const FOR_HOSTS: &[Package] = &[
 ];
 
 /// The names of those packages that are not installed.
-pub(crate) fn missing(required: &[Package]) -> Vec<&'static str> {
+pub(crate) fn missing_packages(required: &[Package]) -> Vec<&'static str> {
     let missing = required
         .iter()
         .filter(|package| !Path::new(package.marker_file).exists());
@@ -136,7 +136,7 @@ pub(crate) fn missing(required: &[Package]) -> Vec<&'static str> {
 
 /// Installs any missing `required` packages with apt-get.
 pub(crate) fn install(required: &[Package]) -> anyhow::Result<()> {
-    let missing = missing(required);
+    let missing = missing_packages(required);
     if missing.is_empty() {
         return Ok(());
     }

@@ -25,7 +25,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
         .args(["zigbuild", "--profile", profile, "--package", "berth", "--target"])
         .arg(format!("{target}.{}.{}", MIN_GLIBC[0], MIN_GLIBC[1]))
         .env("PYTHONPATH", tools);
-    let built = cargo::artifacts(&["zigbuild", "--profile", profile], build)?;
+    let built = cargo::run_build_command(&["zigbuild", "--profile", profile], build)?;
     let binary = built.iter().find_map(|message| message["executable"].as_str());
     let binary = Path::new(binary.context("cargo built no berth")?);
     check_portability(&capture_stdout(

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use nix::mount::{MsFlags, mount};
 
-use crate::packages::{SERVERS, apt_get, missing};
+use crate::packages::{SERVERS, apt_get, missing_packages};
 
 /// The subdirectories of `/usr` that packages install into.
 const USR_SUBDIRS: [&str; 5] = ["bin", "lib", "libexec", "sbin", "share"];
@@ -22,7 +22,7 @@ done"#;
 
 /// Unpacks the servers that are not installed, with their missing dependencies, and returns the directory.
 pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
-    let names = missing(SERVERS);
+    let names = missing_packages(SERVERS);
     let dir = target.join("servers").join(names.join("+"));
     if names.is_empty() || dir.exists() {
         return Ok(dir);

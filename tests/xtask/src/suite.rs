@@ -58,8 +58,8 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
 
     let binary = target.join(PROFILE).join("berth");
-    rewrite(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
-    let sealed = sandbox::sealed_copy(&binary)?;
+    copy_for_fast_startup(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
+    let sealed = sandbox::copy_to_sealed_memfd(&binary)?;
     let shared = runner::RunContext {
         sealed_copy: format!("/proc/{}/fd/{}", std::process::id(), sealed.as_raw_fd()),
         cache: logs.join("cache"),
@@ -72,8 +72,8 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     println!("\n== {} tests, with their output in {}", tests.len(), logs.display());
     let started = Instant::now();
     let mut report = Report::default();
-    let mut leftovers = sandbox::with_servers(&servers, || {
-        runner::prepare(&setup)?;
+    let mut leftovers = sandbox::with_server_packages_mounted(&servers, || {
+        runner::run_setup_steps(&setup)?;
         runner::run(tests, &shared, &mut report)
     })?;
     leftovers.extend(ResourceSnapshot::capture()?.changes_since(&before));
@@ -82,7 +82,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
 
 /// Copies a binary with a single write. The linker writes through `mmap`, which leaves it in the page cache
 /// as individual pages; the copy starts 25% faster.
-fn rewrite(binary: &Path, to: &Path) -> std::io::Result<()> {
+fn copy_for_fast_startup(binary: &Path, to: &Path) -> std::io::Result<()> {
     let copy = to.with_extension("new");
     fs::write(&copy, fs::read(binary)?)?;
     fs::set_permissions(&copy, fs::metadata(binary)?.permissions())?;
@@ -97,7 +97,7 @@ fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     // Do not copy a symlink: it may point to a launcher that depends on its location.
     if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
         fs::create_dir(dir)?;
-        rewrite(&docker, &dir.join("docker"))?;
+        copy_for_fast_startup(&docker, &dir.join("docker"))?;
         dirs.insert(0, dir.to_owned());
     }
     Ok(env::join_paths(dirs)?)
@@ -108,7 +108,7 @@ fn select(all: Vec<Test>, selection: &Selection) -> anyhow::Result<(Vec<Test>, V
     let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
     match selection {
         Selection::All => schedule::check_rules(&tests)?,
-        Selection::Quick => tests.retain(|test| schedule::is_in("quick", test)),
+        Selection::Quick => tests.retain(|test| schedule::is_in_section("quick", test)),
         Selection::Named(names) => {
             let matches = |test: &Test, name: &String| test.full_name().contains(name);
             if let Some(name) = names.iter().find(|name| !tests.iter().any(|test| matches(test, name))) {

@@ -88,8 +88,8 @@ pub(super) type Flag = (String, FlagKind, String);
 
 /// All recognized etcd flags.
 pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
-    let store_command = command::<StoreFlags>();
-    let gateway_command = command::<ProxyArgs>();
+    let store_command = build_clap_command::<StoreFlags>();
+    let gateway_command = build_clap_command::<ProxyArgs>();
     let gateway = gateway_command
         .get_arguments()
         .filter(|flag| etcd_name(flag).starts_with(GATEWAY_FLAG_PREFIX));
@@ -100,7 +100,7 @@ pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
             FlagKind::Text
         };
         let mut help = flag.get_help().map(ToString::to_string).unwrap_or_default();
-        if let Some(default) = default(flag).filter(|_| kind == FlagKind::Text) {
+        if let Some(default) = default_flag_value(flag).filter(|_| kind == FlagKind::Text) {
             help += &format!(" ({default})");
         }
         (etcd_name(flag).to_owned(), kind, help)
@@ -112,7 +112,7 @@ pub(super) static FLAGS: LazyLock<Vec<Flag>> = LazyLock::new(|| {
 });
 
 /// Builds a clap command from a server's flags, with environment variables disabled.
-fn command<F: Args>() -> Command {
+fn build_clap_command<F: Args>() -> Command {
     let command = Command::new("etcd").no_binary_name(true);
     F::augment_args(command).mut_args(|flag| flag.env(Resettable::Reset))
 }
@@ -128,7 +128,7 @@ fn is_switch(flag: &Arg) -> bool {
     matches!(flag.get_action(), ArgAction::SetTrue)
 }
 
-fn default(flag: &Arg) -> Option<String> {
+fn default_flag_value(flag: &Arg) -> Option<String> {
     if let Some((_, value)) = ETCD_DEFAULTS.iter().find(|(known, _)| *known == etcd_name(flag)) {
         return Some((*value).to_owned());
     }
@@ -139,8 +139,8 @@ fn default(flag: &Arg) -> Option<String> {
 
 impl ParsedFlags {
     /// Converts the parsed values into a server's clap flags; an empty value is treated as unset.
-    pub(crate) fn flags<F: Args>(&self) -> Result<F, FlagError> {
-        let command = command::<F>();
+    pub(crate) fn to_clap_flags<F: Args>(&self) -> Result<F, FlagError> {
+        let command = build_clap_command::<F>();
         let args = command.get_arguments().filter_map(|flag| {
             let long = flag.get_long()?;
             let given = self.get(etcd_name(flag)).filter(|value| !value.is_empty());
@@ -149,7 +149,7 @@ impl ParsedFlags {
             if is_switch(flag) {
                 return (given == Some("true")).then(|| format!("--{long}"));
             }
-            let value = given.map(str::to_owned).or_else(|| default(flag))?;
+            let value = given.map(str::to_owned).or_else(|| default_flag_value(flag))?;
             Some(format!("--{long}={value}"))
         });
         let args: Vec<OsString> = args.map(OsString::from).collect();

@@ -11,7 +11,7 @@ fn parse_settings(args: &str) -> Result<Settings, FlagError> {
 }
 
 /// Formats the client listen, client advertise, peer listen and peer advertise addresses.
-fn addresses(args: &str) -> String {
+fn format_addresses(args: &str) -> String {
     let Settings { node, .. } = parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
     let mut listen: Vec<String> = node
         .client_listen
@@ -54,7 +54,7 @@ fn addresses_come_from_url_flags_or_legacy_flags() {
             "127.0.0.1:8 | http://127.0.0.1:8 | 2380 | http://localhost:2380",
         ),
     ] {
-        assert_eq!(addresses(args), expected, "{args}");
+        assert_eq!(format_addresses(args), expected, "{args}");
     }
 }
 

@@ -31,7 +31,7 @@ const CLIENT_NAMES: UrlFlags = UrlFlags {
 
 impl Urls {
     /// The client URLs.
-    pub(crate) fn clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
+    pub(crate) fn for_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = CLIENT_NAMES;
         let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
         // A member that may fall back to gateway mode does not need advertised client URLs.
@@ -51,7 +51,7 @@ impl Urls {
     }
 
     /// The peer URLs.
-    pub(crate) fn peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
+    pub(crate) fn for_peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = UrlFlags {
             listen: "listen-peer-urls",
             advertise: "initial-advertise-peer-urls",
@@ -75,23 +75,23 @@ impl Urls {
             None => None,
         };
         let listen = match (get(names.listen), get(names.bind), get(names.addr)) {
-            (Some(urls), _, _) => list(names.listen, urls)?,
-            (None, Some(bind), _) => vec![url(host_and_port(names.bind, bind, port)?, secure)],
-            (None, None, Some(addr)) => vec![url(host_and_port(names.addr, addr, None)?, secure)],
-            (None, None, None) => list(names.listen, default)?,
+            (Some(urls), _, _) => parse_url_list(names.listen, urls)?,
+            (None, Some(bind), _) => vec![format_url(host_and_port(names.bind, bind, port)?, secure)],
+            (None, None, Some(addr)) => vec![format_url(host_and_port(names.addr, addr, None)?, secure)],
+            (None, None, None) => parse_url_list(names.listen, default)?,
         };
         let advertise = match (get(names.advertise), get(names.addr), get(names.bind)) {
-            (Some(urls), _, _) => list(names.advertise, urls)?,
-            (None, Some(addr), _) => vec![url(host_and_port(names.addr, addr, None)?, secure)],
+            (Some(urls), _, _) => parse_url_list(names.advertise, urls)?,
+            (None, Some(addr), _) => vec![format_url(host_and_port(names.addr, addr, None)?, secure)],
             (None, None, Some(_)) => listen.clone(),
-            (None, None, None) => list(names.advertise, default)?,
+            (None, None, None) => parse_url_list(names.advertise, default)?,
         };
         Ok(Urls { listen, advertise })
     }
 
     /// Whether `urls` match the advertised URLs. If those were not set explicitly, any of etcd's default peer
     /// URLs matches.
-    pub(crate) fn advertises(&self, urls: &[String], is_explicit: bool) -> bool {
+    pub(crate) fn matches_advertised(&self, urls: &[String], is_explicit: bool) -> bool {
         let plain = |urls: &[String]| {
             let mut plain: Vec<String> = urls
                 .iter()
@@ -126,17 +126,17 @@ fn resolve_to_same_addresses(one: &[String], other: &[String]) -> bool {
 }
 
 /// Parses and validates a comma-separated list of URLs.
-pub(crate) fn list(flag: &str, text: &str) -> Result<Vec<String>, FlagError> {
+pub(crate) fn parse_url_list(flag: &str, text: &str) -> Result<Vec<String>, FlagError> {
     let flag = format!("--{flag}");
     let urls: Vec<String> = text.split(',').map(|url| url.trim().to_owned()).collect();
     for url in &urls {
-        check(&flag, url)?;
+        validate_url(&flag, url)?;
     }
     Ok(urls)
 }
 
 /// Requires `http://HOST:PORT` or `https://HOST:PORT`, without a path.
-pub(crate) fn check(flag: &str, url: &str) -> Result<(), FlagError> {
+pub(crate) fn validate_url(flag: &str, url: &str) -> Result<(), FlagError> {
     let Some((scheme, rest)) = url.split_once("://") else {
         return Err(config_error(format!(
             "{flag} {url:?}: it must be http://HOST:PORT or https://HOST:PORT"
@@ -181,7 +181,7 @@ fn host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u
     }
 }
 
-fn url((host, port): (String, u16), secure: bool) -> String {
+fn format_url((host, port): (String, u16), secure: bool) -> String {
     let scheme = if secure { "https" } else { "http" };
     format!("{scheme}://{host}:{port}")
 }

@@ -9,7 +9,7 @@ use crate::args::{AttachArgs, ExecArgs, GlobalFlags, StartArgs};
 use crate::config_file::read_text_file;
 use crate::docker::run_request::{Environment, environment};
 use crate::exit::{self, Failure, Outcome};
-use crate::terminal::{ForwardedSignals, note};
+use crate::terminal::{ForwardedSignals, eprint_line};
 
 /// The message that docker's client prints on detach.
 const DETACH_MESSAGE: &str = "read escape sequence";
@@ -59,7 +59,7 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
         keys,
     };
     if session.run(attached, None).await? == SessionEnd::Detached {
-        note(DETACH_MESSAGE);
+        eprint_line(DETACH_MESSAGE);
         return Ok(exit::FAILED);
     }
     let inspected = client.inspect_exec(&id).await?;
@@ -105,7 +105,7 @@ pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
         keys,
     };
     if session.run(attached, signals.as_mut()).await? == SessionEnd::Detached {
-        note(DETACH_MESSAGE);
+        eprint_line(DETACH_MESSAGE);
         return Ok(exit::FAILED);
     }
     Ok(exit::from_container_code(wait.code().await?))

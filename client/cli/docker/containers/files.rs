@@ -45,13 +45,13 @@ pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
             to_stdout(client.archive(name, path).await?).await?;
         }
         (CopySide::Container(name, path), CopySide::Local(target)) => {
-            from_container(&client, (name, path), target, &args).await?;
+            copy_from_container(&client, (name, path), target, &args).await?;
         }
         (CopySide::Stream, CopySide::Container(name, path)) => {
             client.put_archive(name, path, args.archive, tokio::io::stdin()).await?;
         }
         (CopySide::Local(source), CopySide::Container(name, path)) => {
-            to_container(&client, source, (name, path), &args).await?;
+            copy_to_container(&client, source, (name, path), &args).await?;
         }
         (CopySide::Container(..), CopySide::Container(..)) => {
             return Err(Failure::usage("copying between containers is not supported".to_owned()));
@@ -64,7 +64,7 @@ pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
 }
 
 /// Splits a path into its directory and base name.
-fn split(path: &str) -> (&str, &str) {
+fn split_dir_and_name(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     match path.rsplit_once('/') {
         Some(("", name)) => ("/", name),
@@ -82,7 +82,7 @@ fn is_contents_path(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
 
-async fn from_container(
+async fn copy_from_container(
     client: &EngineClient,
     (name, path): (&str, &str),
     target: &str,
@@ -110,7 +110,7 @@ async fn from_container(
             return Err(usage_error(format!("the directory {target} does not exist")));
         }
         Some(_) | None => {
-            let (parent, target_name) = split(target);
+            let (parent, target_name) = split_dir_and_name(target);
             // Entries in the archive of `dir/.` are named `./...`.
             let entry_name = if is_contents_path(&path) {
                 "."
@@ -148,7 +148,7 @@ async fn stat_existing(client: &EngineClient, name: &str, path: &str) -> Result<
     }
 }
 
-async fn to_container(
+async fn copy_to_container(
     client: &EngineClient,
     source: &str,
     (name, path): (&str, &str),
@@ -170,7 +170,7 @@ async fn to_container(
     if stat.is_none() {
         client.inspect(name).await?;
     }
-    let (own_name, _) = (split(source).1.to_owned(), ());
+    let (own_name, _) = (split_dir_and_name(source).1.to_owned(), ());
     let (into, entry_name) = match stat {
         Some(stat) if stat.mode & GO_MODE_DIR != 0 && is_contents_path(source) => (path, ".".to_owned()),
         Some(stat) if stat.mode & GO_MODE_DIR != 0 => {
@@ -187,7 +187,7 @@ async fn to_container(
             return Err(usage_error(format!("the directory {name}:{path} does not exist")));
         }
         Some(_) | None => {
-            let (parent, target_name) = split(&path);
+            let (parent, target_name) = split_dir_and_name(&path);
             let parent = if path.starts_with('/') || parent != "." {
                 parent
             } else {
@@ -301,7 +301,7 @@ mod tests {
             ("a", (".", "a")),
             ("a/b/", ("a", "b")),
         ] {
-            assert_eq!(split(path), expected, "{path}");
+            assert_eq!(split_dir_and_name(path), expected, "{path}");
         }
         assert_eq!(name_and_tag("r:5000/a"), ("r:5000/a".to_owned(), None));
         assert_eq!(name_and_tag("a:1"), ("a".to_owned(), Some("1".to_owned())));

@@ -6,7 +6,7 @@ use berth_wire::docker::{EventMessage, Stream};
 use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
-use super::{client, filters, for_each_name};
+use super::{client, for_each_name, parse_filters};
 use crate::args::{EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs};
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
@@ -26,7 +26,7 @@ pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<S
 }
 
 /// Parses `--tail`; `None` means all lines, as does a negative number in docker.
-pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
+pub(crate) fn parse_tail(text: &str) -> Result<Option<u64>, Failure> {
     match text.parse::<i64>() {
         Ok(lines) => Ok(u64::try_from(lines).ok()),
         Err(_) if text == "all" => Ok(None),
@@ -35,7 +35,7 @@ pub(crate) fn tail(text: &str) -> Result<Option<u64>, Failure> {
 }
 
 pub(crate) async fn logs(global: &GlobalFlags, args: LogsArgs) -> Outcome {
-    let tail = tail(&args.tail)?;
+    let tail = parse_tail(&args.tail)?;
     let options = LogsOptions {
         stdout: true,
         stderr: true,
@@ -67,7 +67,7 @@ pub(crate) async fn logs(global: &GlobalFlags, args: LogsArgs) -> Outcome {
 
 pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     let options = EventsOptions {
-        filters: filters(&args.filter)?,
+        filters: parse_filters(&args.filter)?,
         since: parse_time_flag("--since", args.since.as_deref())?,
         until: parse_time_flag("--until", args.until.as_deref())?,
     };
@@ -75,19 +75,19 @@ pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
     let format = args.template.as_deref().map(Format::new).transpose()?;
     while let Some(line) = events.next_line().await? {
         if let Some(format) = &format {
-            print(&format.document(&serde_json::from_str::<serde_json::Value>(&line)?)?)?;
+            print(&format.render_object(&serde_json::from_str::<serde_json::Value>(&line)?)?)?;
             continue;
         }
         match global.output {
             Output::Json => print_line(&line)?,
-            Output::Text => print_line(&event(&serde_json::from_str(&line)?))?,
+            Output::Text => print_line(&format_event(&serde_json::from_str(&line)?))?,
         }
     }
     Ok(0)
 }
 
 /// Formats an event like docker's client, with the time in UTC.
-pub(crate) fn event(event: &EventMessage) -> String {
+pub(crate) fn format_event(event: &EventMessage) -> String {
     let attributes: Vec<String> = event
         .actor
         .attributes
@@ -200,7 +200,7 @@ mod tests {
             "Attributes":{"name":"web","image":"app"}},"scope":"local","time":1795577128,"timeNano":1795577128000000250}"#;
         let message = serde_json::from_str(line).expect("an event");
         assert_eq!(
-            event(&message),
+            format_event(&message),
             "2026-11-25T03:25:28.000000250Z container start abc (image=app, name=web)"
         );
     }

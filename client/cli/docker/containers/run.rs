@@ -30,7 +30,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: RunArgs) -> Outcome {
     }
     let (client, created) = create_container(global, &args).await?;
     if !args.detach {
-        return foreground(&client, &created.id, &args, keys).await;
+        return run_in_foreground(&client, &created.id, &args, keys).await;
     }
     client.start(&created.id).await.map_err(exit::start_failure)?;
     print_created(global, &created)
@@ -110,7 +110,7 @@ fn with_engine_exit_code(failure: Failure) -> Failure {
 
 /// Runs the container in the foreground. Attach and wait precede the start, so neither output nor the exit
 /// can be missed.
-pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
+pub(crate) async fn run_in_foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
     let signals = args.more.sig_proxy.then(ForwardedSignals::new);
     let mut signals = signals.transpose().map_err(engine_failure)?;
     let attached = Streams::from_args(args);
@@ -150,7 +150,7 @@ pub(crate) async fn foreground(client: &EngineClient, id: &str, args: &RunArgs, 
         };
         tokio::select! {
             code = &mut code => return code.map(exit::from_container_code).map_err(engine_failure),
-            signal = signal => session.forward(signal).await,
+            signal = signal => session.forward_signal(signal).await,
         }
     }
 }

@@ -88,7 +88,7 @@ impl Session<'_> {
                 copied = &mut output => break copied.map(|()| SessionEnd::OutputClosed),
                 detached = &mut detached => break detached.map(|()| SessionEnd::Detached),
                 _ = resized.recv(), if self.tty => drop(self.resize().await),
-                signal = signal => self.forward(signal).await,
+                signal = signal => self.forward_signal(signal).await,
             }
         };
         input.abort();
@@ -97,7 +97,7 @@ impl Session<'_> {
     }
 
     /// Forwards a signal to the container; exec sessions do not forward signals.
-    pub(super) async fn forward(&self, signal: &str) {
+    pub(super) async fn forward_signal(&self, signal: &str) {
         let SessionTarget::Container(id) = self.target else {
             return;
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::{ContainerConfig, HealthConfig, HostConfig, LogConfig, Words};
 use berth_wire::duration::nanoseconds;
 
-use super::{Environment, FlagError, flag_error, mount, non_empty, pairs};
+use super::{Environment, FlagError, flag_error, mount, non_empty, parse_key_values};
 use crate::args::{ExtraRunArgs, RunArgs};
 
 /// Which streams a command line attaches to.
@@ -43,7 +43,7 @@ pub(super) fn apply_to_container_config(
     args: &ExtraRunArgs,
     local_env: &Environment<'_>,
 ) -> Result<(), FlagError> {
-    config.healthcheck = health(args)?;
+    config.healthcheck = health_config(args)?;
     let mut labels = BTreeMap::new();
     for path in &args.label_file {
         let name = path.to_string_lossy();
@@ -53,7 +53,7 @@ pub(super) fn apply_to_container_config(
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
             .map(str::to_owned)
             .collect();
-        labels.extend(pairs("--label-file", &lines, true)?);
+        labels.extend(parse_key_values("--label-file", &lines, true)?);
     }
     // `--label` overrides `--label-file`.
     labels.append(&mut config.labels);
@@ -64,8 +64,8 @@ pub(super) fn apply_to_container_config(
 /// Applies the additional flags to the `HostConfig`.
 pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -> Result<(), FlagError> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    host.log_config = log(args)?;
-    host.annotations = pairs("--annotation", &args.annotation, true)?;
+    host.log_config = log_config(args)?;
+    host.annotations = parse_key_values("--annotation", &args.annotation, true)?;
     host.runtime = text(&args.runtime);
     host.mounts = non_empty(&args.mount).map(|all| mount::parse_all(&all)).transpose()?;
     host.volume_driver = text(&args.volume_driver);
@@ -105,7 +105,7 @@ pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
     texts.iter().map(one).collect()
 }
 
-fn log(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
+fn log_config(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
     let driver = args.log_driver.clone().unwrap_or_default();
     if driver == "none" && !args.log_opt.is_empty() {
         let reason = "the log driver none takes no options";
@@ -113,11 +113,11 @@ fn log(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
     }
     Ok(LogConfig {
         driver,
-        config: pairs("--log-opt", &args.log_opt, true)?,
+        config: parse_key_values("--log-opt", &args.log_opt, true)?,
     })
 }
 
-fn health(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
+fn health_config(args: &ExtraRunArgs) -> Result<Option<HealthConfig>, FlagError> {
     let times = [
         ("--health-interval", &args.health_interval),
         ("--health-timeout", &args.health_timeout),

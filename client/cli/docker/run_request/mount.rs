@@ -15,12 +15,12 @@ fn parse(text: &str) -> Result<Mount, String> {
         kind: "volume".to_owned(),
         ..Mount::default()
     };
-    for field in fields(text)? {
+    for field in split_csv_fields(text)? {
         let (key, value) = match field.split_once('=') {
             Some((key, value)) => (key.to_ascii_lowercase(), Some(value)),
             None => (field.to_ascii_lowercase(), None),
         };
-        set(&mut mount, &key, value)?;
+        set_mount_option(&mut mount, &key, value)?;
     }
     if mount.target.is_empty() {
         return Err("target is required".to_owned());
@@ -38,24 +38,26 @@ fn parse(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-fn set(mount: &mut Mount, key: &str, value: Option<&str>) -> Result<(), String> {
+fn set_mount_option(mount: &mut Mount, key: &str, value: Option<&str>) -> Result<(), String> {
     let invalid = |value: &str| format!("invalid value for {key}: {value}");
     match (key, value) {
-        ("readonly" | "ro", value) => mount.read_only = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?,
+        ("readonly" | "ro", value) => {
+            mount.read_only = parse_bool(value).ok_or_else(|| invalid(value.unwrap_or("")))?
+        }
         ("volume-nocopy", value) => {
-            volume(mount).no_copy = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?;
+            volume_options_mut(mount).no_copy = parse_bool(value).ok_or_else(|| invalid(value.unwrap_or("")))?;
         }
         ("bind-nonrecursive", value) => {
-            bind(mount).non_recursive = boolean(value).ok_or_else(|| invalid(value.unwrap_or("")))?;
+            bind_options_mut(mount).non_recursive = parse_bool(value).ok_or_else(|| invalid(value.unwrap_or("")))?;
         }
         (_, None) => return Err(format!("invalid field '{key}' must be a key=value pair")),
         ("type", Some(value)) => mount.kind = value.to_ascii_lowercase(),
         ("source" | "src", Some(value)) => value.clone_into(&mut mount.source),
         ("target" | "dst" | "destination", Some(value)) => value.clone_into(&mut mount.target),
         ("consistency", Some(value)) => mount.consistency = value.to_ascii_lowercase(),
-        ("bind-propagation", Some(value)) => bind(mount).propagation = value.to_ascii_lowercase(),
+        ("bind-propagation", Some(value)) => bind_options_mut(mount).propagation = value.to_ascii_lowercase(),
         ("bind-recursive", Some(value)) => {
-            let options = bind(mount);
+            let options = bind_options_mut(mount);
             match value {
                 "enabled" => {}
                 "disabled" => options.non_recursive = true,
@@ -64,46 +66,50 @@ fn set(mount: &mut Mount, key: &str, value: Option<&str>) -> Result<(), String> 
                 _ => return Err(invalid(value)),
             }
         }
-        ("volume-subpath", Some(value)) => value.clone_into(&mut volume(mount).subpath),
+        ("volume-subpath", Some(value)) => value.clone_into(&mut volume_options_mut(mount).subpath),
         ("volume-label", Some(value)) => {
             let (key, value) = value.split_once('=').unwrap_or((value, ""));
-            volume(mount).labels.insert(key.to_owned(), value.to_owned());
+            volume_options_mut(mount)
+                .labels
+                .insert(key.to_owned(), value.to_owned());
         }
-        ("volume-driver", Some(value)) => value.clone_into(&mut driver(mount).name),
+        ("volume-driver", Some(value)) => value.clone_into(&mut volume_driver_mut(mount).name),
         ("volume-opt", Some(value)) => {
             let (key, value) = value.split_once('=').unwrap_or((value, ""));
-            driver(mount).options.insert(key.to_owned(), value.to_owned());
+            volume_driver_mut(mount)
+                .options
+                .insert(key.to_owned(), value.to_owned());
         }
         ("tmpfs-size", Some(value)) => {
             let size = size::bytes(value).map_err(|_| invalid(value))?;
-            tmpfs(mount).size_bytes = size;
+            tmpfs_options_mut(mount).size_bytes = size;
         }
         ("tmpfs-mode", Some(value)) => {
-            tmpfs(mount).mode = u32::from_str_radix(value, 8).map_err(|_| invalid(value))?;
+            tmpfs_options_mut(mount).mode = u32::from_str_radix(value, 8).map_err(|_| invalid(value))?;
         }
         (key, Some(_)) => return Err(format!("unknown option '{key}'")),
     }
     Ok(())
 }
 
-fn bind(mount: &mut Mount) -> &mut BindOptions {
+fn bind_options_mut(mount: &mut Mount) -> &mut BindOptions {
     mount.bind_options.get_or_insert_default()
 }
 
-fn volume(mount: &mut Mount) -> &mut VolumeOptions {
+fn volume_options_mut(mount: &mut Mount) -> &mut VolumeOptions {
     mount.volume_options.get_or_insert_default()
 }
 
-fn driver(mount: &mut Mount) -> &mut VolumeDriver {
-    volume(mount).driver_config.get_or_insert_default()
+fn volume_driver_mut(mount: &mut Mount) -> &mut VolumeDriver {
+    volume_options_mut(mount).driver_config.get_or_insert_default()
 }
 
-fn tmpfs(mount: &mut Mount) -> &mut TmpfsOptions {
+fn tmpfs_options_mut(mount: &mut Mount) -> &mut TmpfsOptions {
     mount.tmpfs_options.get_or_insert_default()
 }
 
 /// Parses a boolean option; a key without a value is true.
-fn boolean(value: Option<&str>) -> Option<bool> {
+fn parse_bool(value: Option<&str>) -> Option<bool> {
     match value {
         None | Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Some(true),
         Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Some(false),
@@ -112,7 +118,7 @@ fn boolean(value: Option<&str>) -> Option<bool> {
 }
 
 /// Splits CSV fields; a double-quoted field may contain commas and doubled quotes.
-fn fields(text: &str) -> Result<Vec<String>, String> {
+fn split_csv_fields(text: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     let mut chars = text.chars().peekable();
     loop {

@@ -9,7 +9,7 @@ use super::*;
 use crate::args::{Cli, Command};
 
 /// Returns a command line's request as JSON without empty fields, or the error message.
-fn check(flags: &str) -> String {
+fn request_json_or_error(flags: &str) -> String {
     let flags = flags.split_whitespace().map(str::to_owned);
     let line = ["berth", "run"].map(str::to_owned).into_iter().chain(flags);
     let cli = match Cli::try_parse_from(line) {
@@ -28,13 +28,13 @@ fn check(flags: &str) -> String {
         },
     };
     match create_request(&args, &local_env) {
-        Ok(request) => shrink(serde_json::to_value(request).expect("json")).to_string(),
+        Ok(request) => strip_default_fields(serde_json::to_value(request).expect("json")).to_string(),
         Err(error) => error.to_string(),
     }
 }
 
 /// Removes empty fields and fields common to every request.
-fn shrink(value: serde_json::Value) -> serde_json::Value {
+fn strip_default_fields(value: serde_json::Value) -> serde_json::Value {
     use serde_json::Value;
     let Value::Object(map) = value else { return value };
     map.into_iter()
@@ -46,7 +46,7 @@ fn shrink(value: serde_json::Value) -> serde_json::Value {
             Value::Array(list) => !list.is_empty(),
             Value::Object(map) => !map.is_empty() || key.contains('/'),
         })
-        .map(|(key, value)| (key, shrink(value)))
+        .map(|(key, value)| (key, strip_default_fields(value)))
         .filter(|(key, value)| {
             let empty = value.as_object().is_some_and(serde_json::Map::is_empty);
             key != "NetworkingConfig" && (!empty || key.contains('/'))
@@ -95,7 +95,7 @@ fn flags_map_to_request_fields() {
             r#"{"HostConfig":{"Binds":["/a:/b:ro"],"RestartPolicy":{"MaximumRetryCount":3,"Name":"on-failure"},"Sysctls":{"a.b":"1"},"Tmpfs":{"/t":"size=1m"}},"Image":"app"}"#.to_owned(),
         ),
     ] {
-        let actual = check(flags);
+        let actual = request_json_or_error(flags);
         assert_eq!(actual, expected, "{flags}");
     }
 }
@@ -142,13 +142,13 @@ fn errors_name_the_invalid_flag() {
         ("--sysctl a app", r#"--sysctl "a": it must be NAME=VALUE"#),
         ("--gpus all app", "error: unexpected argument '--gpus' found"),
     ] {
-        assert_eq!(check(flags), expected, "{flags}");
+        assert_eq!(request_json_or_error(flags), expected, "{flags}");
     }
 }
 
 #[test]
 fn port_ranges_are_expanded() {
-    let actual = check("-d -p [::1]:8000-8001:80-81/udp app");
+    let actual = request_json_or_error("-d -p [::1]:8000-8001:80-81/udp app");
     assert!(
         actual.contains(r#""80/udp":[{"HostIp":"::1","HostPort":"8000"}]"#),
         "{actual}"
@@ -162,14 +162,14 @@ fn port_ranges_are_expanded() {
 #[test]
 fn network_flags_go_into_endpoint_settings() {
     let flags = "--network net --network-alias www --ip 10.1.2.3 --ip6 fd00::3 --mac-address 02:00:00:00:00:01 --link db:data app";
-    let request: serde_json::Value = serde_json::from_str(&check(flags)).expect("a request");
+    let request: serde_json::Value = serde_json::from_str(&request_json_or_error(flags)).expect("a request");
     assert_eq!(request["HostConfig"]["Links"], serde_json::json!(["db:data"]));
     assert_eq!(request["HostConfig"]["NetworkMode"], "net");
     let line = ["berth", "run"].into_iter().chain(flags.split(' '));
     let Command::Run(args) = Cli::try_parse_from(line).expect("a command line").command else {
         panic!("not run")
     };
-    let endpoint = serde_json::to_value(super::endpoint(&args)).expect("json");
+    let endpoint = serde_json::to_value(super::endpoint_settings(&args)).expect("json");
     assert_eq!(endpoint["Aliases"], serde_json::json!(["www"]));
     assert_eq!(endpoint["MacAddress"], "02:00:00:00:00:01");
     let addresses = serde_json::json!({"IPv4Address": "10.1.2.3", "IPv6Address": "fd00::3"});

@@ -110,7 +110,7 @@ const FLAGS: [(&str, &str, &str); 11] = [
 ];
 
 /// Suggests the berth equivalent of another tool's command.
-pub(super) fn command(name: &str) -> Option<String> {
+pub(super) fn suggest_command(name: &str) -> Option<String> {
     let (_, suggestion) = COMMANDS.iter().find(|(word, _)| *word == name)?;
     Some(match suggestion {
         Instead(line) => {
@@ -122,7 +122,7 @@ pub(super) fn command(name: &str) -> Option<String> {
 }
 
 /// Suggests the berth equivalent of another tool's flag.
-pub(super) fn flag(command: &str, name: &str) -> Option<String> {
+pub(super) fn suggest_flag(command: &str, name: &str) -> Option<String> {
     let mut flags = FLAGS.iter();
     let found = flags.find(|(of, flag, _)| *flag == name && (*of == command || of.is_empty()));
     found.map(|(_, _, line)| format!("there is no flag {name}; this does it: berth {line}"))
@@ -177,7 +177,7 @@ mod tests {
             );
             assert_valid(line);
         }
-        let hint = command("put").expect("a suggestion");
+        let hint = suggest_command("put").expect("a suggestion");
         assert_eq!(
             hint,
             "there is no command 'put': 'set' does it, as in: berth set KEY VALUE"

@@ -16,9 +16,9 @@ use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
 /// The TLS files, in the order that the machine prints them. If the last one exists, all do.
-const FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
+const TLS_FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 
-const VARIABLES: [&str; 4] = [
+const DOCKER_ENV_VARS: [&str; 4] = [
     "DOCKER_TLS_VERIFY",
     "DOCKER_HOST",
     "DOCKER_CERT_PATH",
@@ -33,18 +33,22 @@ pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
 }
 
 /// Gets a new certificate from the machine.
-pub(super) fn fetch(machine: &Machine) -> anyhow::Result<PathBuf> {
-    let printed = Shell::for_machine(machine)?.service(&["credentials"])?;
+pub(super) fn fetch_certificates(machine: &Machine) -> anyhow::Result<PathBuf> {
+    let printed = Shell::for_machine(machine)?.run_service_action(&["credentials"])?;
     let parts = printed
         .split_terminator("=====\n")
         .filter_map(|part| Some(&part[part.find("-----BEGIN")?..]));
     let parts: Vec<&str> = parts.collect();
-    ensure!(parts.len() == FILES.len(), "{} returned no certificate", machine.name);
+    ensure!(
+        parts.len() == TLS_FILES.len(),
+        "{} returned no certificate",
+        machine.name
+    );
     remove(machine)?;
     let directory = cert_dir(machine)?;
     let write = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        FILES.iter().zip(&parts).try_for_each(|(name, text)| {
+        TLS_FILES.iter().zip(&parts).try_for_each(|(name, text)| {
             File::options()
                 .write(true)
                 .create_new(true)
@@ -69,24 +73,24 @@ pub(super) fn remove(machine: &Machine) -> anyhow::Result<()> {
 
 fn ensure_certificates(machine: &Machine) -> anyhow::Result<String> {
     let directory = cert_dir(machine)?;
-    let directory = if directory.join(FILES[2]).exists() {
+    let directory = if directory.join(TLS_FILES[2]).exists() {
         directory
     } else {
-        fetch(machine)?
+        fetch_certificates(machine)?
     };
     Ok(directory.to_string_lossy().into_owned())
 }
 
-pub(super) fn config(machine: &Machine) -> anyhow::Result<()> {
+pub(super) fn print_docker_flags(machine: &Machine) -> anyhow::Result<()> {
     let directory = ensure_certificates(machine)?;
-    let files = ["tlscacert", "tlscert", "tlskey"].iter().zip(FILES);
+    let files = ["tlscacert", "tlscert", "tlskey"].iter().zip(TLS_FILES);
     let files: String = files
         .map(|(flag, file)| format!("--{flag}=\"{directory}/{file}\"\n"))
         .collect();
     Ok(print(&format!("--tlsverify\n{files}-H={}\n", url(machine)))?)
 }
 
-pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<()> {
+pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<()> {
     let login = std::env::var("SHELL").unwrap_or_default();
     let shell = args.shell.unwrap_or(match login.rsplit('/').next() {
         Some("fish") => UserShell::Fish,
@@ -95,15 +99,19 @@ pub(super) fn env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<
     });
     let Some(name) = args.name.as_ref().filter(|_| !args.unset) else {
         ensure!(args.unset, "name a machine, or use --unset");
-        return Ok(print(&script(shell, [None; 4], "-u"))?);
+        return Ok(print(&env_script(shell, [None; 4], "-u"))?);
     };
     let machine = machines.find(name)?;
     let (url, directory) = (url(machine), ensure_certificates(machine)?);
-    Ok(print(&script(shell, ["1", &url, &directory, name].map(Some), name))?)
+    Ok(print(&env_script(
+        shell,
+        ["1", &url, &directory, name].map(Some),
+        name,
+    ))?)
 }
 
 /// Shell commands that set the variables, or unset those without a value.
-fn script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
+fn env_script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
     let escaped = |value: &str, special_chars: &str| -> String {
         value
             .chars()
@@ -124,7 +132,7 @@ fn script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
         (UserShell::Tcsh, Some(value)) => format!("setenv {name} '{}';\n", value.replace('\'', "'\\''")),
         (UserShell::Tcsh, None) => format!("unsetenv {name};\n"),
     };
-    let lines: String = VARIABLES.iter().zip(values).map(line).collect();
+    let lines: String = DOCKER_ENV_VARS.iter().zip(values).map(line).collect();
     lines
         + &match shell {
             UserShell::Bash => {
@@ -145,7 +153,7 @@ mod tests {
     #[test]
     fn env_script_escapes_shell_metacharacters() {
         let odd = "/home/a \"b\" $HOME `id` \\";
-        let lines = script(UserShell::Bash, ["1", "tcp://a:1", odd, "m"].map(Some), "m");
+        let lines = env_script(UserShell::Bash, ["1", "tcp://a:1", odd, "m"].map(Some), "m");
         let mut shell = std::process::Command::new("sh");
         let done = shell
             .args(["-c", "eval $1; printf %s \"$DOCKER_CERT_PATH\"", "sh", &lines])

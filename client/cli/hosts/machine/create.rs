@@ -10,7 +10,7 @@ use toml::{Table, Value};
 use super::shell::{Shell, ssh};
 use super::{Machines, client_files, local, qemu};
 use crate::args::{DriverName, MachineCreateArgs};
-use crate::terminal::note;
+use crate::terminal::eprint_line;
 
 /// The oldest Linux with all system calls that the engine needs.
 const MIN_KERNEL_VERSION: (u32, u32) = (5, 12);
@@ -46,9 +46,9 @@ impl Machines {
         );
         ensure!(self.find(name).is_err(), "machine {name:?} already exists");
         let mut machine = match args.driver {
-            DriverName::Generic => generic(args)?,
-            DriverName::Local => local::plan(self, name, &args.local_dir).await?,
-            DriverName::Qemu => qemu::plan(self, args).await?,
+            DriverName::Generic => new_generic_machine(args)?,
+            DriverName::Local => local::prepare_machine(self, name, &args.local_dir).await?,
+            DriverName::Qemu => qemu::prepare_vm(self, args).await?,
         };
         machine.engine_port = args.generic_engine_port;
         machine.names = [&machine.address, name, "localhost", "127.0.0.1"]
@@ -64,14 +64,14 @@ impl Machines {
             }
         }
         provisioned?;
-        note(&format!(
+        eprint_line(&format!(
             "{name} is a host of the cluster. To connect docker to it alone, run: eval $(berth machine env {name})"
         ));
         Ok(())
     }
 
     async fn provision(&self, machine: &mut Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
-        let settings = settings(machine, args)?;
+        let settings = render_config_file(machine, args)?;
         let hosts = self.engine.hosts().await?;
         match args.driver {
             DriverName::Generic => {}
@@ -93,14 +93,16 @@ impl Machines {
             ),
             (None, None) => {}
         }
-        note(&format!("copying berth to {}", machine.address));
+        eprint_line(&format!("copying berth to {}", machine.address));
         shell.install()?;
-        shell.service_with_secret(&["configure", SYSTEMD_UNIT], &settings)?;
-        shell.service(&["name", &machine.name])?;
-        shell.service(&["certify", &machine.names.join(",")])?;
-        shell.service(&["restart"])?;
+        shell.run_service_action_with_secret(&["configure", SYSTEMD_UNIT], &settings)?;
+        shell.run_service_action(&["name", &machine.name])?;
+        shell.run_service_action(&["certify", &machine.names.join(",")])?;
+        shell.run_service_action(&["restart"])?;
         if !has_systemd && args.driver != DriverName::Local {
-            note("the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml");
+            eprint_line(
+                "the machine has no systemd: after a reboot, start there: berth dev --config /etc/berth/berth.toml",
+            );
         }
         if host.is_none() {
             let token = self.engine.join_token().await?;
@@ -108,17 +110,17 @@ impl Machines {
                 .advertise_addr
                 .iter()
                 .flat_map(|address| ["--advertise-addr", address]);
-            shell.service_with_secret(
+            shell.run_service_action_with_secret(
                 &["berth", "join", "-"].into_iter().chain(advertised).collect::<Vec<_>>(),
                 &token,
             )?;
-            shell.service(&["listed"])?;
+            shell.run_service_action(&["listed"])?;
             host = remote_host_id(&shell);
         }
         let host = host.context("the machine has joined, and does not list itself")?;
         machine.host = host;
         // Write the machine record last: once it exists, `create` cannot be rerun.
-        client_files::fetch(machine)?;
+        client_files::fetch_certificates(machine)?;
         Ok(self.engine.add_machine(machine).await?)
     }
 }
@@ -126,11 +128,11 @@ impl Machines {
 /// The machine's cluster host ID; `None` if it is not in a cluster or berth is not installed.
 fn remote_host_id(shell: &Shell<'_>) -> Option<String> {
     let rows: Vec<HostRow> =
-        serde_json::from_str(&shell.service(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
+        serde_json::from_str(&shell.run_service_action(&["berth", "--output", "json", "hosts"]).ok()?).ok()?;
     rows.into_iter().find(|row| row.is_own).map(|row| row.host.id)
 }
 
-fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
+fn new_generic_machine(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     let file = |flag: &str, file: &Option<PathBuf>| match file {
         None => Ok(String::new()),
         Some(file) => {
@@ -172,7 +174,7 @@ fn generic(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
 /// Checks that this binary can run on the machine; returns whether it has systemd.
 pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     let name = &shell.machine.name;
-    let described = shell.service(&["describe"])?;
+    let described = shell.run_service_action(&["describe"])?;
     // The login shell may print a banner first.
     let [.., system, processor, release, manager, package] = described.lines().collect::<Vec<_>>()[..] else {
         bail!("{name} returned unexpected system information: {described:?}");
@@ -202,7 +204,7 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
 }
 
 /// The settings file of a machine.
-fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
+fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {
         // Boolean flags must be TOML booleans, not strings.
@@ -239,7 +241,7 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
         .iter()
         .for_each(|mirror| add("registry-mirror", mirror));
     if matches!(machine.driver, MachineDriver::Local { .. }) {
-        local::settings(machine)
+        local::isolation_settings(machine)
             .iter()
             .for_each(|(name, value)| add(name, value));
     }
@@ -253,7 +255,7 @@ fn settings(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<Strin
 /// Regenerates a machine's CA and server certificate, and fetches a new client certificate.
 pub(super) fn regenerate_certs(machine: &Machine) -> anyhow::Result<()> {
     let shell = Shell::for_machine(machine)?;
-    shell.service(&["certify", &machine.names.join(",")])?;
-    shell.service(&["restart"])?;
-    client_files::fetch(machine).map(drop)
+    shell.run_service_action(&["certify", &machine.names.join(",")])?;
+    shell.run_service_action(&["restart"])?;
+    client_files::fetch_certificates(machine).map(drop)
 }

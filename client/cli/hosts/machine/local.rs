@@ -13,8 +13,8 @@ use berth_wire::cluster::{Machine, MachineDriver};
 use super::Machines;
 use super::shell::Shell;
 
-const LOCAL: &str = concat!(include_str!("bridge.sh"), include_str!("local.sh"));
-const QEMU: &str = concat!(include_str!("bridge.sh"), include_str!("qemu.sh"));
+const LOCAL_DRIVER_SCRIPT: &str = concat!(include_str!("bridge.sh"), include_str!("local.sh"));
+const QEMU_DRIVER_SCRIPT: &str = concat!(include_str!("bridge.sh"), include_str!("qemu.sh"));
 
 /// The /24 prefix of local machine addresses; the bridge is `.1`. Must match `bridge.sh`.
 const SUBNET_PREFIX: &str = "198.19.255";
@@ -24,15 +24,15 @@ pub(super) fn directory(machine: &Machine) -> &str {
 }
 
 /// Runs the driver's script; the first argument is the action.
-pub(super) fn script(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
+pub(super) fn run_driver_script(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
     let (script, requirements) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         (
-            QEMU,
+            QEMU_DRIVER_SCRIPT,
             "A virtual machine needs root, and the packages qemu-system-x86, qemu-utils, iproute2 and openssh-client",
         )
     } else {
         (
-            LOCAL,
+            LOCAL_DRIVER_SCRIPT,
             "A local machine needs root, and the packages iproute2 and util-linux",
         )
     };
@@ -52,7 +52,7 @@ pub(super) fn script(machine: &Machine, args: &[&str]) -> anyhow::Result<String>
 }
 
 /// Builds a new machine's record and creates its directory under `parent`.
-pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
+pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
     let is_here = |machine: &&Machine| {
         machine
             .driver
@@ -97,7 +97,7 @@ pub(super) async fn plan(machines: &Machines, name: &str, parent: &Path) -> anyh
 }
 
 /// Settings that avoid conflicts with this host, whose file system and cgroups the machine shares.
-pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
+pub(super) fn isolation_settings(machine: &Machine) -> [(&'static str, String); 2] {
     let directory = directory(machine);
     // The directory hash distinguishes same-named machines of two clusters on one host.
     let sum = directory
@@ -111,25 +111,25 @@ pub(super) fn settings(machine: &Machine) -> [(&'static str, String); 2] {
 
 /// PID of the machine's main process; `None` if it is stopped.
 pub(super) fn main_pid(machine: &Machine) -> Option<String> {
-    script(machine, &["pid"]).ok()
+    run_driver_script(machine, &["pid"]).ok()
 }
 
 pub(super) fn power_on(machine: &Machine) -> anyhow::Result<()> {
-    script(machine, &["up"]).map(drop)
+    run_driver_script(machine, &["up"]).map(drop)
 }
 
 pub(super) fn power_off(machine: &Machine) -> anyhow::Result<()> {
-    script(machine, &["down"]).map(drop)
+    run_driver_script(machine, &["down"]).map(drop)
 }
 
 /// Stops the machine's containers, then the machine.
 pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
-    let [(_, data), (_, cgroup)] = settings(machine);
+    let [(_, data), (_, cgroup)] = isolation_settings(machine);
     let engine = format!("{data}/engine");
     if let Ok(shell) = Shell::for_machine(machine)
         && Path::new(&engine).exists()
     {
-        shell.service(&["clear", "--data-dir", &engine, "--cgroup-parent", &cgroup])?;
+        shell.run_service_action(&["clear", "--data-dir", &engine, "--cgroup-parent", &cgroup])?;
     }
     power_off(machine)
 }

@@ -10,14 +10,14 @@ use berth_wire::cluster::{Machine, MachineDriver, SshAccess};
 use super::shell::Shell;
 use super::{Machines, local};
 use crate::args::MachineCreateArgs;
-use crate::terminal::note;
+use crate::terminal::eprint_line;
 
 /// Timeout for VM boot or shutdown. An emulated VM takes minutes.
 const BOOT_OR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(900);
 /// Poll interval during VM boot or shutdown.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
+fn base_image_path(args: &MachineCreateArgs) -> anyhow::Result<String> {
     let image = args.qemu_image.as_ref().context("the driver qemu needs --qemu-image")?;
     let canonical = image.canonicalize();
     let canonical = canonical.with_context(|| format!("--qemu-image {}", image.display()))?;
@@ -25,13 +25,13 @@ fn image(args: &MachineCreateArgs) -> anyhow::Result<String> {
 }
 
 /// Builds a new VM's record and creates its empty directory.
-pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyhow::Result<Machine> {
+pub(super) async fn prepare_vm(machines: &Machines, args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     ensure!(
         cfg!(target_arch = "x86_64"),
         "the driver qemu needs a host with the architecture x86_64"
     );
-    image(args)?;
-    let mut machine = local::plan(machines, &args.name, &args.local_dir).await?;
+    base_image_path(args)?;
+    let mut machine = local::prepare_machine(machines, &args.name, &args.local_dir).await?;
     let directory = local::directory(&machine).to_owned();
     machine.settings = "/etc/berth".to_owned();
     machine.driver = MachineDriver::Qemu {
@@ -54,7 +54,7 @@ pub(super) async fn plan(machines: &Machines, args: &MachineCreateArgs) -> anyho
 /// Creates the VM's disk and SSH keys.
 pub(super) fn create(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<()> {
     let size = args.qemu_disk_size.to_string();
-    local::script(machine, &["make", &machine.name, &image(args)?, &size]).map(drop)
+    local::run_driver_script(machine, &["make", &machine.name, &base_image_path(args)?, &size]).map(drop)
 }
 
 /// Boots the VM and waits until it accepts ssh connections.
@@ -72,8 +72,8 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
     // QEMU takes the first accelerator that works.
     let kvm = if *is_emulated { "" } else { "-accel kvm" };
     let args = format!("up {kvm} -accel tcg -cpu max -m {memory} -smp {cpus}");
-    local::script(machine, &args.split_whitespace().collect::<Vec<_>>())?;
-    note(&format!("waiting for {} to boot", machine.name));
+    local::run_driver_script(machine, &args.split_whitespace().collect::<Vec<_>>())?;
+    eprint_line(&format!("waiting for {} to boot", machine.name));
     let started_at = Instant::now();
     loop {
         ensure!(
@@ -81,7 +81,7 @@ pub(super) fn boot(machine: &Machine) -> anyhow::Result<()> {
             "QEMU exited: {}",
             last_lines(directory, "boot")
         );
-        match Shell::for_machine(machine)?.service(&["booted"]) {
+        match Shell::for_machine(machine)?.run_service_action(&["booted"]) {
             Ok(_) => return Ok(()),
             Err(error) if started_at.elapsed() > BOOT_OR_SHUTDOWN_TIMEOUT => bail!(
                 "{}\nThe image has to boot by BIOS and to have cloud-init and sshd. Its console ends with:\n{}",

@@ -43,7 +43,7 @@ enum ShellTransport<'a> {
 }
 
 /// The options that ssh and scp share.
-fn options(access: &SshAccess) -> Vec<String> {
+fn ssh_options(access: &SshAccess) -> Vec<String> {
     let mut argv: Vec<String> = SSH_OPTIONS
         .iter()
         .flat_map(|option| ["-o", option])
@@ -73,7 +73,7 @@ fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool
 
 /// An ssh command with options and destination, but no remote command.
 pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
-    ssh_with(access, &options(access), flags)
+    ssh_with(access, &ssh_options(access), flags)
 }
 
 fn ssh_with(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
@@ -102,7 +102,7 @@ impl<'a> Shell<'a> {
         Ok(Self { machine, transport })
     }
 
-    fn enter(pid: &str) -> Command {
+    fn nsenter_command(pid: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", pid, "--net", "--uts", "--ipc", "--mount", "--pid", "--"]);
         // Do not leak the caller's environment into the machine.
@@ -118,7 +118,7 @@ impl<'a> Shell<'a> {
         let mut command = match &self.transport {
             ShellTransport::Ssh(access) => ssh(access, &[]),
             ShellTransport::Namespaces(pid) => {
-                let mut command = Self::enter(pid);
+                let mut command = Self::nsenter_command(pid);
                 command.arg("sh").args((!argv.is_empty()).then_some("-c"));
                 command
             }
@@ -127,7 +127,7 @@ impl<'a> Shell<'a> {
         command
     }
 
-    fn script(&self, argv: &[&str], input: Stdio) -> anyhow::Result<Output> {
+    fn run_script(&self, argv: &[&str], input: Stdio) -> anyhow::Result<Output> {
         let settings = self.machine.settings.as_str();
         let all = [
             &["sh", "-c", AS_ROOT, "sh", SERVICE_SCRIPT, "berth-machine", settings],
@@ -137,11 +137,11 @@ impl<'a> Shell<'a> {
         let mut command = match &self.transport {
             ShellTransport::Ssh(access) => {
                 let mut command = ssh(access, &["-T", "-o", "BatchMode=yes"]);
-                command.arg(for_any_shell(&shlex::try_join(all)?));
+                command.arg(wrap_for_any_shell(&shlex::try_join(all)?));
                 command
             }
             ShellTransport::Namespaces(pid) => {
-                let mut command = Self::enter(pid);
+                let mut command = Self::nsenter_command(pid);
                 command.args(all);
                 command
             }
@@ -154,23 +154,23 @@ impl<'a> Shell<'a> {
     }
 
     /// Runs one action of `service.sh` and returns its output.
-    pub(super) fn service(&self, argv: &[&str]) -> anyhow::Result<String> {
-        self.checked_stdout(&self.script(argv, Stdio::null())?)
+    pub(super) fn run_service_action(&self, argv: &[&str]) -> anyhow::Result<String> {
+        self.checked_stdout(&self.run_script(argv, Stdio::null())?)
     }
 
     /// Runs an action of `service.sh` with a secret on stdin, since arguments are visible to all users of
     /// both machines.
-    pub(super) fn service_with_secret(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
+    pub(super) fn run_service_action_with_secret(&self, arguments: &[&str], secret: &str) -> anyhow::Result<String> {
         let mut input = File::from(memfd_create("berth-input", MemfdFlags::CLOEXEC)?);
         input.write_all(secret.as_bytes())?;
         input.rewind()?;
-        self.checked_stdout(&self.script(arguments, input.into())?)
+        self.checked_stdout(&self.run_script(arguments, input.into())?)
     }
 
     /// Copies this program to the machine.
     pub(super) fn install(&self) -> anyhow::Result<()> {
         let program = File::open("/proc/self/exe").context("cannot read berth's own executable")?;
-        let output = self.script(&["install"], program.into())?;
+        let output = self.run_script(&["install"], program.into())?;
         self.checked_stdout(&output).map(drop).map_err(|error| {
             if format!("{error}").contains("GLIBC") {
                 anyhow!("{error}\nThis berth needs a newer C library than the machine has: use the one that cargo xtask package builds, which needs glibc 2.28")
@@ -183,8 +183,8 @@ impl<'a> Shell<'a> {
     /// Runs an action that may drop the connection: `reboot` or `poweroff`.
     pub(super) fn run_power_action(&self, action: &str) -> anyhow::Result<()> {
         // Check reachability first, or an unreachable machine would look like one that shut down before responding.
-        self.service(&["describe"])?;
-        let output = self.script(&[action], Stdio::null())?;
+        self.run_service_action(&["describe"])?;
+        let output = self.run_script(&[action], Stdio::null())?;
         if output.status.code() == Some(SSH_FAILED) {
             Ok(())
         } else {
@@ -217,7 +217,7 @@ impl<'a> Shell<'a> {
 }
 
 /// Wraps a POSIX command line so that fish and csh parse it the same way: base64 avoids newlines and nested quotes.
-fn for_any_shell(line: &str) -> String {
+fn wrap_for_any_shell(line: &str) -> String {
     format!(r#"sh -c 'eval "$(echo {} | base64 -d)"'"#, STANDARD.encode(line))
 }
 
@@ -260,7 +260,7 @@ pub(super) fn scp(machines: &Machines, args: &MachineScpArgs) -> anyhow::Result<
         match Shell::for_machine(machines.find_manageable(name)?)?.transport {
             ShellTransport::Namespaces(pid) => files.push(format!("/proc/{pid}/root/{path}")),
             ShellTransport::Ssh(access) => {
-                command.args(options(access));
+                command.args(ssh_options(access));
                 files.push(scp_uri(access, user, path));
             }
         }
@@ -298,7 +298,7 @@ mod tests {
     fn login_banner_is_stripped_from_script_output() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",
-            for_any_shell(&shlex::try_join(["sh", "-c", AS_ROOT, "sh", "true\necho 'result'"])?)
+            wrap_for_any_shell(&shlex::try_join(["sh", "-c", AS_ROOT, "sh", "true\necho 'result'"])?)
         );
         let output = Command::new("sh").args(["-c", &line]).output()?;
         assert_eq!(strip_banner(str::from_utf8(&output.stdout)?), "result\n");

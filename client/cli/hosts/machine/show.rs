@@ -140,7 +140,7 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
     match format {
         Some(format) => print(
             &Format::new(format)
-                .and_then(|format| format.document(&document))
+                .and_then(|format| format.render_object(&document))
                 .map_err(into_error)?,
         )?,
         None => print_line(&serde_json::to_string_pretty(&document)?)?,

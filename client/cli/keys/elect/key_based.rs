@@ -13,7 +13,7 @@ use crate::keys::store_module::OUTAGE_STATUS;
 use crate::lease::{Lease, Renewal};
 use crate::terminal::report;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
-use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, code};
+use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, store_error_code};
 
 /// A candidate whose name is stored in the election key while it leads.
 pub(super) struct KeyCandidate<'a> {
@@ -59,7 +59,7 @@ impl<'a> KeyCandidate<'a> {
     }
 
     /// Tries to become the leader; `None` if another candidate leads.
-    async fn try_once(&self) -> Result<Option<Lease>, Failures> {
+    async fn try_become_leader(&self) -> Result<Option<Lease>, Failures> {
         // The key from this candidate's previous term may not have expired yet.
         if self.has_led.load(Ordering::Relaxed) {
             let sent = BootTime::now();
@@ -70,7 +70,7 @@ impl<'a> KeyCandidate<'a> {
         let sent = BootTime::now();
         match self.create_key().await {
             Ok(_) => Ok(Some(Lease::new(self.ttl, sent))),
-            Err(failures) if code(&failures) == Some(KEY_EXISTS) => Ok(None),
+            Err(failures) if store_error_code(&failures) == Some(KEY_EXISTS) => Ok(None),
             Err(failures) => Err(failures),
         }
     }
@@ -79,7 +79,7 @@ impl<'a> KeyCandidate<'a> {
     async fn wait_for_vacancy(&self) -> Result<(), Failures> {
         let leader = self.client.send(&KeysCall::get(self.key, false, false, true)).await;
         let leader = match leader {
-            Err(failures) if code(&failures) == Some(KEY_NOT_FOUND) => return Ok(()),
+            Err(failures) if store_error_code(&failures) == Some(KEY_NOT_FOUND) => return Ok(()),
             leader => leader?,
         };
         let mut events = ResumableWatch::new(self.client, self.key, false, Some(leader.index + 1));
@@ -97,7 +97,7 @@ impl Candidate for KeyCandidate<'_> {
         let mut retry = StoreBackoff::with_logger(report);
         loop {
             let attempt = async {
-                let lease = self.try_once().await?;
+                let lease = self.try_become_leader().await?;
                 if lease.is_none() {
                     self.wait_for_vacancy().await?;
                 }
@@ -125,7 +125,7 @@ impl Candidate for KeyCandidate<'_> {
             .form("ttl", self.ttl);
         match client.send(&call).await {
             Ok(_) => Renewal::Done,
-            Err(failures) if matches!(code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
+            Err(failures) if matches!(store_error_code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
                 self.has_led.store(false, Ordering::Relaxed);
                 Renewal::Gone
             }
@@ -140,7 +140,7 @@ impl Candidate for KeyCandidate<'_> {
         }
         let call = KeysCall::delete(self.key).query("prevValue", self.name);
         match self.client.send(&call).await {
-            Err(failures) if !matches!(code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
+            Err(failures) if !matches!(store_error_code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
                 Err(failures.into_error().chain())
             }
             Ok(_) | Err(_) => Ok(()),

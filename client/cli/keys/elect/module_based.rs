@@ -16,7 +16,7 @@ pub(super) fn queue_directory(key: &str) -> String {
 }
 
 /// A candidate, identified in the queue by its name.
-pub(super) struct ModuleCandidate<'a> {
+pub(super) struct LeaderApiCandidate<'a> {
     pub(super) client: &'a EtcdClient,
     /// URL path of the election in the leader module.
     pub(super) path: String,
@@ -25,7 +25,7 @@ pub(super) struct ModuleCandidate<'a> {
     pub(super) ttl: u64,
 }
 
-impl ModuleCandidate<'_> {
+impl LeaderApiCandidate<'_> {
     /// Path and query of the request that acquires or renews leadership.
     fn campaign_path(&self) -> String {
         let ttl = self.ttl.to_string();
@@ -33,7 +33,7 @@ impl ModuleCandidate<'_> {
     }
 }
 
-impl Candidate for ModuleCandidate<'_> {
+impl Candidate for LeaderApiCandidate<'_> {
     async fn campaign(&self) -> Result<Lease, Failure> {
         let (_, lease) = acquire(self.client, Method::PUT, &self.campaign_path(), self.ttl).await?;
         Ok(lease)

@@ -37,7 +37,7 @@ impl FlagValues {
     }
 
     /// The flag's value, unless empty.
-    pub(super) fn text(&self, name: &str) -> Option<String> {
+    pub(super) fn string_value(&self, name: &str) -> Option<String> {
         self.0.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
@@ -56,13 +56,13 @@ impl FlagValues {
         u64::try_from(self.number(name)).ok().filter(|count| *count > 0)
     }
 
-    pub(super) fn time(&self, name: &str) -> Option<Duration> {
+    pub(super) fn duration_value(&self, name: &str) -> Option<Duration> {
         parse_duration(self.0.get(name)?).ok()
     }
 }
 
 /// Moves flags and their values ahead of positional arguments. Arguments after `--` keep their order.
-pub(super) fn reorder(flags: &[Flag], args: &[String]) -> Vec<String> {
+pub(super) fn move_flags_to_front(flags: &[Flag], args: &[String]) -> Vec<String> {
     let (mut front, mut rest) = (Vec::new(), Vec::new());
     // True after a flag without `=`, which may take the next argument as its value.
     let mut value_next = false;
@@ -227,7 +227,11 @@ mod tests {
             ("/a - --ttl 5", "--ttl 5 /a -"),
             ("-r / -- env", "-r / -- env"),
         ] {
-            assert_eq!(reorder(FLAGS, &split_args(line)).join(" "), expected, "{line}");
+            assert_eq!(
+                move_flags_to_front(FLAGS, &split_args(line)).join(" "),
+                expected,
+                "{line}"
+            );
         }
     }
 

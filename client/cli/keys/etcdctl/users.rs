@@ -1,7 +1,7 @@
 //! Argument parsing and usage errors for etcdctl's `user`, `role` and `auth` commands.
 
 use super::commands::command_help;
-use super::flags::{Flag, FlagKind, FlagValues, parse, reorder};
+use super::flags::{Flag, FlagKind, FlagValues, move_flags_to_front, parse};
 use super::{Invocation, unknown_command};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
@@ -39,7 +39,7 @@ pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: 
         ("role", "grant" | "revoke") => ROLE_GRANT_FLAGS,
         _ => &[],
     };
-    let (values, args) = match parse(flags, &reorder(flags, rest)) {
+    let (values, args) = match parse(flags, &move_flags_to_front(flags, rest)) {
         Ok(parsed) => parsed,
         Err(reason) => {
             print(&format!(
@@ -50,8 +50,8 @@ pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: 
         }
     };
     let parsed_command = match invocation.spec.name {
-        "user" => ParsedCommand::User(user(name, &values, &args)?),
-        "role" => ParsedCommand::Role(role(name, &values, &args)?),
+        "user" => ParsedCommand::User(parse_user_command(name, &values, &args)?),
+        "role" => ParsedCommand::Role(parse_role_command(name, &values, &args)?),
         _ => ParsedCommand::Auth(parse_auth_command(name, &args)?),
     };
     if sync {
@@ -71,7 +71,7 @@ fn usage_error<T>(text: &str) -> Result<T, Failure> {
     Err(Failure::usage(text.to_owned()))
 }
 
-fn user(name: &str, values: &FlagValues, args: &[String]) -> Result<UserCommand, Failure> {
+fn parse_user_command(name: &str, values: &FlagValues, args: &[String]) -> Result<UserCommand, Failure> {
     let single_arg = || match args {
         [user] => Ok(user.clone()),
         _ => usage_error("Please provide a username"),
@@ -105,7 +105,7 @@ fn user(name: &str, values: &FlagValues, args: &[String]) -> Result<UserCommand,
     })
 }
 
-fn role(name: &str, values: &FlagValues, args: &[String]) -> Result<RoleCommand, Failure> {
+fn parse_role_command(name: &str, values: &FlagValues, args: &[String]) -> Result<RoleCommand, Failure> {
     let single_arg = || match args {
         [role] => Ok(role.clone()),
         _ => usage_error("Please provide a role name"),
@@ -127,7 +127,7 @@ fn parse_role_change(
     values: &FlagValues,
     role: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<RoleChangeArgs, Failure> {
-    let Some(path) = values.text("path") else {
+    let Some(path) = values.string_value("path") else {
         return usage_error("No path specified; please use `--path`");
     };
     users::check_path(&path)?;

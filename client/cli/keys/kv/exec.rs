@@ -10,7 +10,7 @@ use crate::child::{Child, Signals};
 use crate::exit::{Failure, Outcome};
 use crate::terminal::report;
 use berth_discovery::announce::{key_segment_error, services_directory};
-use berth_discovery::endpoints::{EndpointOwners, services};
+use berth_discovery::endpoints::{EndpointOwners, endpoints_by_service};
 use berth_discovery::follow::{Debounce, Follower, KeyValueMap};
 
 /// Debounce, because replacing an instance produces two changes.
@@ -52,7 +52,7 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
         }
         tokio::select! {
             change = follower.next() => {
-                let change = change.map_err(|failures| session.failed(failures, false))?;
+                let change = change.map_err(|failures| session.request_failure(failures, false))?;
                 let filter = EndpointFilter { store: session.client(), directory: &directory, service, tag: None };
                 latest = Some(addresses(filter, &change.files, args.port.as_ref()).await);
             }
@@ -88,7 +88,7 @@ async fn wait_for_exit(running: Option<&Child>) -> Result<(), Failure> {
 /// The service's addresses, deduplicated and space-separated.
 async fn addresses(filter: EndpointFilter<'_>, files: &KeyValueMap, port: Option<&PortFilter>) -> String {
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let mut services = services(filter.directory, files, &EndpointOwners::default());
+    let mut services = endpoints_by_service(filter.directory, files, &EndpointOwners::default());
     let endpoints = services.remove(filter.service).unwrap_or_default();
     // If the store is unreachable, keep the endpoints unfiltered.
     let matches = filter.matches(endpoints.clone()).await;

@@ -17,7 +17,14 @@ pub(super) fn failure(code: u8, failures: &Failures, once: bool) -> Failure {
     }
     match errors {
         [only] if once => error(code, &go_error_message(only)),
-        errors => error(code, &format!("{}\n{}", unavailable(errors), detail(errors))),
+        errors => error(
+            code,
+            &format!(
+                "{}\n{}",
+                cluster_unavailable_message(errors),
+                format_member_errors(errors)
+            ),
+        ),
     }
 }
 
@@ -28,7 +35,7 @@ pub(super) fn never_connected(failures: &Failures) -> bool {
 }
 
 /// The "cluster is unavailable" message with each member's error. Ends with a newline.
-pub(super) fn unavailable(errors: &[SdkError]) -> String {
+pub(super) fn cluster_unavailable_message(errors: &[SdkError]) -> String {
     let mut message = String::from("client: etcd cluster is unavailable or misconfigured");
     for (at, error) in errors.iter().enumerate() {
         message.push_str(&format!("; error #{at}: {}\n", go_error_message(error)));
@@ -36,7 +43,7 @@ pub(super) fn unavailable(errors: &[SdkError]) -> String {
     message
 }
 
-fn detail(errors: &[SdkError]) -> String {
+fn format_member_errors(errors: &[SdkError]) -> String {
     let lines = errors.iter().enumerate();
     lines
         .map(|(at, error)| format!("error #{at}: {}\n", go_error_message(error)))

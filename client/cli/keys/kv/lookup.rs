@@ -144,7 +144,7 @@ impl LookupQuery<'_> {
         let mut last = None;
         loop {
             let change = follower.next().await;
-            let change = change.map_err(|failures| self.session.failed(failures, false))?;
+            let change = change.map_err(|failures| self.session.request_failure(failures, false))?;
             let endpoints = match self.apply_filter(self.endpoints(change.files.iter())).await {
                 Ok(endpoints) => endpoints,
                 Err(error) if error.may_pass() => {
@@ -164,7 +164,10 @@ impl LookupQuery<'_> {
 
     fn render(&self, endpoints: &[LookupEndpoint]) -> Result<String, Failure> {
         if let Some(format) = &self.format {
-            return endpoints.iter().map(|endpoint| format.document(endpoint)).collect();
+            return endpoints
+                .iter()
+                .map(|endpoint| format.render_object(endpoint))
+                .collect();
         }
         if self.session.is_json() {
             return Ok(serde_json::to_string(endpoints)? + "\n");

@@ -25,7 +25,7 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome
 
 async fn list(session: &Session) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     // etcdctl ignores the output format when listing members.
     if session.style() == CliStyle::Berth && session.key_format() != &KeyFormat::Simple {
         let members = client.standings().await.map_err(failed)?;
@@ -80,7 +80,7 @@ fn format_member(member: &Member, leader: &str) -> String {
 
 async fn add(session: &Session, name: &str, peer_url: &str) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     let added = client.add_member(&[peer_url.to_owned()]).await.map_err(failed)?;
     print_line(&format!("Added member named {name} with ID {} to cluster", added.id))?;
     let members = client.members().await.map_err(failed)?;
@@ -124,7 +124,7 @@ fn etcd_environment(name: &str, id: &str, members: &[Member]) -> String {
 
 async fn remove(session: &Session, id: &str) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     let members = client.members().await.map_err(failed)?;
     if !members.iter().any(|member| member.id == id) {
         let mut text = format!("Couldn't find a member in the cluster with an ID of {id}.");
@@ -144,14 +144,14 @@ async fn remove(session: &Session, id: &str) -> Outcome {
 async fn update(session: &Session, id: &str, peer_urls: &str) -> Outcome {
     let urls: Vec<String> = peer_urls.split(',').map(str::to_owned).collect();
     let updated = session.client().update_member(id, &urls).await;
-    updated.map_err(|error| session.members_failed(error))?;
+    updated.map_err(|error| session.members_api_failure(error))?;
     print_line(&format!("Updated member with ID {id} in cluster"))?;
     Ok(0)
 }
 
 async fn move_leader(session: &Session, member: Option<String>) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     let members = client.members().await.map_err(failed)?;
     let id = match &member {
         None => None,
@@ -209,7 +209,7 @@ async fn check_cluster_health(session: &Session) -> Outcome {
                 (CliStyle::Etcdctl, error @ MembersError::Refused { .. }) => {
                     failures::error(STORE_ERROR, &error.to_string())
                 }
-                (CliStyle::Berth, error) => session.members_failed(error),
+                (CliStyle::Berth, error) => session.members_api_failure(error),
             });
         }
     };
@@ -223,7 +223,7 @@ async fn check_cluster_health(session: &Session) -> Outcome {
             .any(|other| other.id != member.id && other.client_urls == member.client_urls);
         let shares_urls = shares_urls && !member.client_urls.is_empty();
         let (id, urls) = (&member.id, member.peer_urls.join(" "));
-        if shares_urls && !accepts_peers(member).await {
+        if shares_urls && !is_peer_port_responsive(member).await {
             print_line(&format!("member {id} is unreachable: [{urls}] are all unreachable"))?;
         } else if shares_urls && let Some(fault) = remote_health_problem(session, member).await {
             print_line(&format!("member {id} is {fault} host {}", member.name))?;
@@ -253,7 +253,7 @@ async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'s
 
 /// Probes a member's peer URLs by waiting for it to close an empty connection. Connecting is not enough: the
 /// kernel also accepts for a frozen process.
-async fn accepts_peers(member: &Member) -> bool {
+async fn is_peer_port_responsive(member: &Member) -> bool {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
     for (_, address) in member.peer_urls.iter().filter_map(|url| url.split_once("://")) {
@@ -281,7 +281,7 @@ async fn check_member(session: &Session, member: &Member, cluster: Option<&str>)
     for url in &member.client_urls {
         let result = query_health(session, url).await;
         if result.is_ok()
-            && let Some(other) = other_cluster(session, url, cluster).await
+            && let Some(other) = mismatched_cluster_id(session, url, cluster).await
         {
             print_line(&format!(
                 "member {id} is unhealthy: {url} answers for another cluster ({other}), as after a restore of a backup: stop it, run \
@@ -313,7 +313,7 @@ async fn check_member(session: &Session, member: &Member, cluster: Option<&str>)
 }
 
 /// The cluster ID that a URL reports, if it differs from ours.
-async fn other_cluster(session: &Session, url: &str, cluster: Option<&str>) -> Option<String> {
+async fn mismatched_cluster_id(session: &Session, url: &str, cluster: Option<&str>) -> Option<String> {
     let (endpoint, cluster) = (Endpoint::parse(url, None).ok()?, cluster?);
     let reported = session.client().cluster_id(Some(&endpoint)).await.ok()??;
     (reported != cluster).then_some(reported)

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{failures, show, users};
 use crate::args::{Format, GlobalFlags, StoreClientFlags};
 use crate::exit::{self, FAILED, Failure, STORE_ERROR, STORE_UNREACHABLE};
-use crate::terminal::{note, print};
+use crate::terminal::{eprint_line, print};
 
 /// Port used when an endpoint specifies none.
 const DEFAULT_PORT: u16 = 2379;
@@ -143,7 +143,7 @@ impl Session {
     /// Replaces the endpoints with the client URLs of all members, as etcdctl does before a command.
     pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
         if self.debug {
-            note(&format!(
+            eprint_line(&format!(
                 "start to sync cluster using endpoints({})",
                 self.endpoint_list(",")
             ));
@@ -153,8 +153,8 @@ impl Session {
                 let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
                 if urls.is_empty() {
                     let given = self.endpoint_list(",");
-                    note("etcd cluster has no published client endpoints.");
-                    note(&format!(
+                    eprint_line("etcd cluster has no published client endpoints.");
+                    eprint_line(&format!(
                         "Try '--no-sync' if you want to access non-published client endpoints({given})."
                     ));
                     return Err(failures::error(STORE_ERROR, "client: no endpoints available"));
@@ -170,7 +170,7 @@ impl Session {
             Err(MembersError::Unanswered(_) | MembersError::Refused { .. }) => {}
         }
         if self.debug {
-            note(&format!("got endpoints({}) after sync", self.endpoint_list(",")));
+            eprint_line(&format!("got endpoints({}) after sync", self.endpoint_list(",")));
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl Session {
     /// Prints the endpoints in use, if `--debug` is set.
     pub(crate) fn log_endpoints(&self) {
         if self.debug {
-            note(&format!("Cluster-Endpoints: {}", self.endpoint_list(", ")));
+            eprint_line(&format!("Cluster-Endpoints: {}", self.endpoint_list(", ")));
         }
     }
 
@@ -219,7 +219,7 @@ impl Session {
     }
 
     /// Sends a watch request, without a timeout.
-    pub(crate) async fn wait(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
+    pub(crate) async fn send_watch(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
         self.client.send(call).await
     }
 
@@ -232,7 +232,7 @@ impl Session {
                 Err(_) => return Err(self.timeout_error(total_timeout)),
             },
         };
-        response.map_err(|failures| self.failed(failures, once))
+        response.map_err(|failures| self.request_failure(failures, once))
     }
 
     fn timeout_error(&self, total_timeout: Duration) -> Failure {
@@ -246,7 +246,7 @@ impl Session {
     }
 
     /// Converts a failed request to the command's error and exit code.
-    pub(crate) fn failed(&self, failures: Failures, once: bool) -> Failure {
+    pub(crate) fn request_failure(&self, failures: Failures, once: bool) -> Failure {
         match self.style {
             CliStyle::Berth => exit::store_failure(failures.into_error()),
             CliStyle::Etcdctl => failures::failure(STORE_ERROR, &failures, once),
@@ -254,7 +254,7 @@ impl Session {
     }
 
     /// Builds a usage error.
-    pub(crate) fn usage(&self, text: &str) -> Failure {
+    pub(crate) fn usage_error(&self, text: &str) -> Failure {
         match self.style {
             CliStyle::Berth => Failure::usage(text.to_owned()),
             CliStyle::Etcdctl => failures::error(FAILED, text),
@@ -262,12 +262,12 @@ impl Session {
     }
 
     /// Converts a members API error to the command's error and exit code.
-    pub(crate) fn members_failed(&self, error: MembersError) -> Failure {
+    pub(crate) fn members_api_failure(&self, error: MembersError) -> Failure {
         match (self.style, error) {
             (_, MembersError::Refused { message, .. }) => Failure::usage(message),
             (CliStyle::Berth, MembersError::Unanswered(failures)) => exit::store_failure(failures.into_error()),
             (CliStyle::Etcdctl, MembersError::Unanswered(failures)) => {
-                Failure::usage(failures::unavailable(failures.errors()))
+                Failure::usage(failures::cluster_unavailable_message(failures.errors()))
             }
         }
     }
@@ -275,11 +275,11 @@ impl Session {
     /// Prints a key in the requested output format.
     pub(crate) fn show(&self, response: &KeyAnswer) -> io::Result<()> {
         match &self.key_format {
-            KeyFormat::Simple => print(&show::simple(&response.event)),
-            KeyFormat::Extended => print(&show::extended(response)),
+            KeyFormat::Simple => print(&show::format_simple(&response.event)),
+            KeyFormat::Extended => print(&show::format_extended(response)),
             KeyFormat::Json => print(&show::json(&response.event)),
             KeyFormat::Unknown(name) => {
-                note(&format!("Unsupported output format: {name}"));
+                eprint_line(&format!("Unsupported output format: {name}"));
                 Ok(())
             }
         }
@@ -289,5 +289,5 @@ impl Session {
 /// Prints a request as an equivalent curl command.
 fn show_request(method: &Method, url: &str, form: Option<&str>) {
     let form = form.map(|form| format!(" -d \"{form}\"")).unwrap_or_default();
-    note(&format!("cURL Command: curl -X {method} {url}{form}"));
+    eprint_line(&format!("cURL Command: curl -X {method} {url}{form}"));
 }

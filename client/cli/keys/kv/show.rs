@@ -4,7 +4,7 @@ use berth_sdk::KeyAnswer;
 use berth_wire::etcd::{Event, Node};
 
 /// The `simple` format: the value, or the previous value after a delete.
-pub(super) fn simple(event: &Event) -> String {
+pub(super) fn format_simple(event: &Event) -> String {
     if event.action != "delete" {
         return format!("{}\n", value(&event.node));
     }
@@ -13,7 +13,7 @@ pub(super) fn simple(event: &Event) -> String {
 }
 
 /// The `extended` format: a key's indexes, TTL and value.
-pub(super) fn extended(response: &KeyAnswer) -> String {
+pub(super) fn format_extended(response: &KeyAnswer) -> String {
     let node = &response.event.node;
     let mut text = format!(
         "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
@@ -119,7 +119,7 @@ mod tests {
                 "\n",
             ),
         ] {
-            assert_eq!(simple(&event(text)), expected);
+            assert_eq!(format_simple(&event(text)), expected);
         }
     }
 
@@ -131,13 +131,13 @@ mod tests {
             document: String::new(),
         };
         assert_eq!(
-            extended(&response(
+            format_extended(&response(
                 r#"{"action":"set","node":{"key":"/a","value":"6","ttl":3,"createdIndex":7,"modifiedIndex":8},"prevNode":{"value":"5"}}"#
             )),
             "Key: /a\nCreated-Index: 7\nModified-Index: 8\nPrevNode.Value: 5\nTTL: 3\nIndex: 9\n\n6\n"
         );
         assert_eq!(
-            extended(&response(r#"{"action":"delete","node":{"key":"/a"}}"#)),
+            format_extended(&response(r#"{"action":"delete","node":{"key":"/a"}}"#)),
             "Key: /a\nCreated-Index: 0\nModified-Index: 0\nTTL: 0\nIndex: 9\n"
         );
     }

@@ -8,11 +8,11 @@ use super::{CliStyle, Session};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
 use crate::password;
-use crate::terminal::{note_part, print, print_line};
+use crate::terminal::{print, print_line, write_stderr};
 
 pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     match command {
         UserCommand::Add { user } => return add(session, &user).await,
         UserCommand::Get { user } => {
@@ -80,7 +80,7 @@ fn empty_user_change(user: &str) -> UserChange {
 
 async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
     let updated = session.client().put_user(change).await;
-    updated.map_err(|error| session.members_failed(error))?;
+    updated.map_err(|error| session.members_api_failure(error))?;
     print_line(&format!("User {} updated", change.user))?;
     Ok(())
 }
@@ -88,7 +88,7 @@ async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
 /// Fails if the user does not exist. Succeeds for a user that references a missing role.
 async fn ensure_user_exists(session: &Session, user: &str) -> Result<(), Failure> {
     let users = session.client().users().await;
-    let users = users.map_err(|error| session.members_failed(error))?;
+    let users = users.map_err(|error| session.members_api_failure(error))?;
     if users.iter().any(|found| found.user == user) {
         return Ok(());
     }
@@ -120,7 +120,7 @@ async fn add(session: &Session, user_arg: &str) -> Outcome {
         ..empty_user_change(name)
     };
     let added = client.put_user(&change).await;
-    added.map_err(|error| session.members_failed(error))?;
+    added.map_err(|error| session.members_api_failure(error))?;
     print_line(&format!("User {name} created"))?;
     Ok(0)
 }
@@ -128,14 +128,14 @@ async fn add(session: &Session, user_arg: &str) -> Outcome {
 /// Prompts for a password. etcdctl writes the prompt to stdout.
 pub(crate) fn prompt_password(style: CliStyle, prompt: &str) -> Result<String, Failure> {
     match style {
-        CliStyle::Berth => password::prompt(prompt, note_part),
+        CliStyle::Berth => password::prompt(prompt, write_stderr),
         CliStyle::Etcdctl => password::prompt(prompt, print),
     }
 }
 
 pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     match command {
         RoleCommand::Add { role } => {
             if client.role(&role).await.is_ok() {
@@ -163,7 +163,10 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
             ))?;
         }
         RoleCommand::List => {
-            let roles = client.roles().await.map_err(|error| list_failed(session, error))?;
+            let roles = client
+                .roles()
+                .await
+                .map_err(|error| role_list_failure(session, error))?;
             if session.is_json() {
                 return print_json(&roles);
             }
@@ -175,27 +178,27 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
             client.remove_role(&role).await.map_err(failed)?;
             print_line(&format!("Role {role} removed"))?;
         }
-        RoleCommand::Grant(args) => return change(session, args, true).await,
-        RoleCommand::Revoke(args) => return change(session, args, false).await,
+        RoleCommand::Grant(args) => return change_role_permissions(session, args, true).await,
+        RoleCommand::Revoke(args) => return change_role_permissions(session, args, false).await,
     }
     Ok(0)
 }
 
 /// When `role list` is rejected, etcdctl prints only the HTTP status.
-fn list_failed(session: &Session, error: MembersError) -> Failure {
+fn role_list_failure(session: &Session, error: MembersError) -> Failure {
     match (session.style(), error) {
         (CliStyle::Etcdctl, MembersError::Refused { status, .. }) => {
             Failure::usage(format!("unexpected status code {status}"))
         }
-        (CliStyle::Berth | CliStyle::Etcdctl, error) => session.members_failed(error),
+        (CliStyle::Berth | CliStyle::Etcdctl, error) => session.members_api_failure(error),
     }
 }
 
-async fn change(session: &Session, args: RoleChangeArgs, grant: bool) -> Outcome {
+async fn change_role_permissions(session: &Session, args: RoleChangeArgs, grant: bool) -> Outcome {
     let RoleChangeArgs { role, path, access } = args;
     check_path(&path)?;
     let client = session.client();
-    let failed = |error| session.members_failed(error);
+    let failed = |error| session.members_api_failure(error);
     client.role(&role).await.map_err(failed)?;
     let permissions = Some(permissions(path, access));
     let change = RoleChange {
@@ -221,7 +224,7 @@ fn permissions(path: String, access: AccessArgs) -> Permissions {
 
 /// Rejects a non-canonical path, which could never match a key.
 pub(crate) fn check_path(path: &str) -> Result<(), Failure> {
-    let canonical = canonical(path);
+    let canonical = canonical_path(path);
     if canonical == path {
         return Ok(());
     }
@@ -231,7 +234,7 @@ pub(crate) fn check_path(path: &str) -> Result<(), Failure> {
 }
 
 /// Normalizes a path: one leading slash and no repeated slashes. A trailing slash is kept.
-fn canonical(path: &str) -> String {
+fn canonical_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
@@ -254,7 +257,7 @@ pub(crate) async fn auth(session: &Session, command: AuthCommand) -> Outcome {
         AuthCommand::Disable => (false, "Authentication Disabled"),
     };
     let set = session.client().set_auth(enabled).await;
-    set.map_err(|error| session.members_failed(error))?;
+    set.map_err(|error| session.members_api_failure(error))?;
     print_line(message)?;
     Ok(0)
 }
@@ -267,7 +270,7 @@ fn print_json(value: &impl Serialize) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::canonical;
+    use super::canonical_path;
 
     #[test]
     fn paths_are_made_canonical() {
@@ -281,7 +284,7 @@ mod tests {
             ("/", "/"),
             ("", "/"),
         ] {
-            assert_eq!(canonical(path), wanted, "{path}");
+            assert_eq!(canonical_path(path), wanted, "{path}");
         }
     }
 }

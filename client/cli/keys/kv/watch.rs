@@ -8,7 +8,7 @@ use berth_sdk::{KeyAnswer, KeysCall};
 use super::{CliStyle, Session};
 use crate::args::WatchArgs;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{StopSignals, note, print_line, report};
+use crate::terminal::{StopSignals, eprint_line, print_line, report};
 use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
 /// Maximum number of concurrent `exec-watch` commands. At the limit the watch waits for the oldest, then
@@ -55,11 +55,11 @@ impl<'a> ChangeStream<'a> {
     }
 
     async fn next(&mut self) -> Result<KeyAnswer, Failure> {
-        let failed = |failures| self.session.failed(failures, false);
+        let failed = |failures| self.session.request_failure(failures, false);
         match &mut self.source {
             WatchMode::Once { key, recursive, next } => {
                 let call = KeysCall::watch(key, *recursive, *next);
-                let response = self.session.wait(&call).await.map_err(failed)?;
+                let response = self.session.send_watch(&call).await.map_err(failed)?;
                 *next = Some(response.event.node.modified_index + 1);
                 Ok(response)
             }
@@ -120,7 +120,7 @@ pub(super) fn signal_exit_code(session: &Session, signal: &str) -> u8 {
 pub(crate) async fn exec_watch(session: &Session, mut changes: ChangeStream<'_>, command: &[OsString]) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let Some((program, args)) = command.split_first() else {
-        return Err(session.usage("key and command to exec required"));
+        return Err(session.usage_error("key and command to exec required"));
     };
     let mut running: Vec<Child> = Vec::new();
     loop {
@@ -129,7 +129,7 @@ pub(crate) async fn exec_watch(session: &Session, mut changes: ChangeStream<'_>,
             signal = stop_signals.next() => return Ok(signal_exit_code(session, signal)),
         };
         if response.event.node.dir {
-            note(&format!("Ignored dir {} change", response.event.node.key));
+            eprint_line(&format!("Ignored dir {} change", response.event.node.key));
             continue;
         }
         wait_for_free_slot(&mut running).await?;
@@ -146,7 +146,7 @@ fn cannot_run(session: &Session, program: &OsString, error: &std::io::Error) -> 
     let program = program.to_string_lossy();
     match session.style() {
         CliStyle::Berth => Failure::usage(format!("{program}: {error}")),
-        CliStyle::Etcdctl => session.usage(&format!("exec: {program:?}: {error}")),
+        CliStyle::Etcdctl => session.usage_error(&format!("exec: {program:?}: {error}")),
     }
 }
 

@@ -52,7 +52,7 @@ impl<'a> KeyQueue<'a> {
     async fn enqueue(&self) -> Result<(u64, Lease), Failures> {
         // An earlier request may have created the entry even though its response was lost.
         let (entries, _) = self.list().await?;
-        let existing = entries.into_iter().find(|entry| self.is_mine(entry));
+        let existing = entries.into_iter().find(|entry| self.is_own_entry(entry));
         let sent = BootTime::now();
         if let Some(existing) = existing {
             self.entry_key.replace(Some(existing.key));
@@ -67,7 +67,7 @@ impl<'a> KeyQueue<'a> {
         Ok((node.created_index, Lease::new(self.ttl, sent)))
     }
 
-    fn is_mine(&self, entry: &Node) -> bool {
+    fn is_own_entry(&self, entry: &Node) -> bool {
         entry.value.as_ref() == Some(&self.name)
     }
 
@@ -151,7 +151,7 @@ impl LockQueue for KeyQueue<'_> {
     async fn release(&self) -> Result<(), String> {
         let left = async {
             let (entries, _) = self.list().await?;
-            for entry in entries.iter().filter(|entry| self.is_mine(entry)) {
+            for entry in entries.iter().filter(|entry| self.is_own_entry(entry)) {
                 match self.client.send(&KeysCall::delete(&entry.key)).await {
                     Err(failures) if !is_missing(&failures) => return Err(failures),
                     Ok(_) | Err(_) => {}

@@ -8,7 +8,7 @@ use crate::keys::store_module::{acquire, call_module};
 use crate::lease::Renewal;
 
 /// A lock waiter, identified in the queue by a name unique to this process.
-pub(super) struct ModuleQueue<'a> {
+pub(super) struct LockApiQueue<'a> {
     pub(super) client: &'a EtcdClient,
     /// URL path of the lock in the lock module.
     pub(super) path: String,
@@ -17,7 +17,7 @@ pub(super) struct ModuleQueue<'a> {
     pub(super) ttl: u64,
 }
 
-impl ModuleQueue<'_> {
+impl LockApiQueue<'_> {
     fn request_path(&self, ttl: Option<u64>) -> String {
         let ttl = ttl.map(|ttl| ttl.to_string());
         let ttl = ttl.as_deref().map(|ttl| ("ttl", ttl));
@@ -26,7 +26,7 @@ impl ModuleQueue<'_> {
     }
 }
 
-impl LockQueue for ModuleQueue<'_> {
+impl LockQueue for LockApiQueue<'_> {
     async fn acquire(&self) -> Result<HeldLock, Failure> {
         let request = self.request_path(Some(self.ttl));
         let (index, lease) = acquire(self.client, Method::POST, &request, self.ttl).await?;

@@ -73,7 +73,7 @@ pub(super) fn is_document(first_bytes: &[u8]) -> bool {
 }
 
 /// Parses a document into a flat list of nodes, parents before children.
-pub(super) fn nodes(text: &[u8]) -> Result<Vec<Node>, String> {
+pub(super) fn parse_nodes(text: &[u8]) -> Result<Vec<Node>, String> {
     let objects: Result<Vec<ResponseOrNode>, _> = if text.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice(text)
     } else {
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     fn keys(text: &str) -> String {
-        match nodes(text.as_bytes()) {
+        match parse_nodes(text.as_bytes()) {
             Ok(nodes) => nodes.iter().map(|node| format!("{} ", node.key)).collect(),
             Err(why) => why,
         }

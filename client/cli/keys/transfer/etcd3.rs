@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::args::ImportCommandArgs;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::Session;
-use crate::terminal::note;
+use crate::terminal::eprint_line;
 use leases::LeaseMirror;
 use source::SourceEtcd;
 
@@ -73,21 +73,21 @@ impl Mirror {
         let keys = self.copy_all_keys().await?;
         self.leases.copy_all().await?;
         if !follow {
-            note(&format!(
+            eprint_line(&format!(
                 "berth: copied {keys} keys at etcd's revision {}",
                 self.revision
             ));
             return Ok(());
         }
         let mut stop = ShutdownSignals::new()?;
-        note(&format!(
+        eprint_line(&format!(
             "berth: copied {keys} keys at etcd's revision {}, following its changes; stop its writers, then press Ctrl-C",
             self.revision
         ));
         let followed = self.follow(&mut stop).await;
         followed.with_context(|| format!("changes after etcd's revision {} may be missing", self.revision))?;
         self.leases.copy_all().await?;
-        note(&format!(
+        eprint_line(&format!(
             "berth: copied all changes up to etcd's revision {}",
             self.revision
         ));
@@ -98,7 +98,7 @@ impl Mirror {
     async fn preflight_check(&mut self) -> anyhow::Result<()> {
         let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
         let source_header = self.source.header().await?;
-        let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe()).await;
+        let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe_request()).await;
         let own = own
             .context("cannot reach the store's v3 API")?
             .header
@@ -118,7 +118,7 @@ impl Mirror {
 
     /// Copies all keys at a single revision and returns their count.
     async fn copy_all_keys(&self) -> anyhow::Result<u64> {
-        let bar = super::bar("keys");
+        let bar = super::progress_spinner("keys");
         let mut request = RangeRequest {
             key: Bytes::from_static(ALL_KEYS),
             range_end: Bytes::from_static(ALL_KEYS),
@@ -157,7 +157,7 @@ impl Mirror {
         let mut watch = None;
         while self.revision < last {
             let received = tokio::select! {
-                received = self.source.changes(&mut watch, self.revision + 1) => received,
+                received = self.source.next_watch_response(&mut watch, self.revision + 1) => received,
                 () = stop.recv() => {
                     ensure!(last == i64::MAX, "interrupted");
                     last = self.source.header().await?.revision;
@@ -228,7 +228,7 @@ impl Mirror {
             return Ok(());
         };
         let request = TxnRequest {
-            success: batch.into_iter().map(|(key, kv)| operation(key, kv)).collect(),
+            success: batch.into_iter().map(|(key, kv)| put_or_delete_op(key, kv)).collect(),
             ..Default::default()
         };
         let written = self.target.v3::<Done>("kv/txn", &request).await;
@@ -238,7 +238,7 @@ impl Mirror {
     }
 }
 
-fn operation(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
+fn put_or_delete_op(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
     match kv {
         Some(KeyValue { value, lease, .. }) => RequestOp::from(PutRequest {
             key,
@@ -254,7 +254,7 @@ fn operation(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
 }
 
 /// A cheap range request, used to get a response header.
-fn probe() -> RangeRequest {
+fn probe_request() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(ALL_KEYS),
         count_only: true,

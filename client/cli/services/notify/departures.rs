@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use berth_discovery::announce::{self, CHANGES, HEALTHY};
-use berth_discovery::endpoints::{EndpointOwners, Instance, ServiceEndpoint, documents, sanitize, services};
+use berth_discovery::endpoints::{
+    EndpointOwners, Instance, ServiceEndpoint, endpoints_by_service, parse_instance_documents, sanitize,
+};
 use berth_discovery::follow::{Change, KeyValueMap};
 
 /// A service instance that has disappeared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(super) struct Departure {
+pub(super) struct LostInstance {
     /// The services it belonged to, each with its number of remaining instances.
     pub(super) services: BTreeMap<String, usize>,
     /// The instance's name, ID and host, if known.
@@ -23,7 +25,7 @@ pub(super) struct Departure {
 
 /// Holds the previous registry snapshot, to diff against.
 #[derive(Debug)]
-pub(super) struct DepartureTracker {
+pub(super) struct LostInstanceTracker {
     directory: String,
     /// The services to track; empty means all.
     service_filter: Vec<String>,
@@ -32,7 +34,7 @@ pub(super) struct DepartureTracker {
 
 type Services = BTreeMap<String, Vec<ServiceEndpoint>>;
 
-impl DepartureTracker {
+impl LostInstanceTracker {
     pub(super) fn new(directory: &str, service_filter: Vec<String>) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -42,18 +44,18 @@ impl DepartureTracker {
     }
 
     /// Stores the new snapshot and returns the instances that disappeared. The first call returns none.
-    pub(super) fn update(&mut self, change: Change) -> Vec<Departure> {
+    pub(super) fn update(&mut self, change: Change) -> Vec<LostInstance> {
         let Some(old) = self.files.replace(change.files) else {
             return Vec::new();
         };
         let Some(new) = &self.files else {
             return Vec::new();
         };
-        let (documents, later) = (self.documents(&old), self.documents(new));
+        let (documents, later) = (self.parse_instances(&old), self.parse_instances(new));
         let holders = EndpointOwners::new(&documents);
         let before = self.services(&old, &holders);
         let after = self.services(new, &EndpointOwners::new(&later));
-        let mut gone: BTreeMap<String, Departure> = BTreeMap::new();
+        let mut gone: BTreeMap<String, LostInstance> = BTreeMap::new();
         for (service, endpoints) in &before {
             let now = after.get(service).map(Vec::as_slice).unwrap_or_default();
             for endpoint in endpoints {
@@ -92,7 +94,7 @@ impl DepartureTracker {
     }
 
     /// The number of services in the last snapshot.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn service_count(&self) -> usize {
         self.files
             .as_ref()
             .map_or(0, |files| self.services(files, &EndpointOwners::default()).len())
@@ -100,14 +102,14 @@ impl DepartureTracker {
 
     fn services(&self, files: &KeyValueMap, holders: &EndpointOwners<'_>) -> Services {
         let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let mut services = services(&self.directory, files, holders);
+        let mut services = endpoints_by_service(&self.directory, files, holders);
         services.retain(|name, _| self.service_filter.is_empty() || self.service_filter.contains(name));
         services
     }
 
-    fn documents(&self, files: &KeyValueMap) -> Vec<Instance> {
+    fn parse_instances(&self, files: &KeyValueMap) -> Vec<Instance> {
         let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        documents(&self.directory, files)
+        parse_instance_documents(&self.directory, files)
     }
 
     /// The reason reported by the instance's host, from its current document or its latest change log entry.
@@ -156,7 +158,7 @@ fn inferred_reason(expired: bool) -> &'static str {
 mod tests {
     use super::*;
 
-    fn observe(tracker: &mut DepartureTracker, files: &[(&str, &str)], expired: &[&str]) -> Vec<String> {
+    fn observe(tracker: &mut LostInstanceTracker, files: &[(&str, &str)], expired: &[&str]) -> Vec<String> {
         let files = files
             .iter()
             .map(|(key, value)| (format!("/s/{key}"), (*value).to_owned()));
@@ -164,7 +166,7 @@ mod tests {
             files: files.collect(),
             expired: expired.iter().map(|key| format!("/s/{key}")).collect(),
         });
-        let text = |gone: &Departure| {
+        let text = |gone: &LostInstance| {
             let addresses: Vec<&str> = gone.addresses.iter().map(String::as_str).collect();
             let reason = gone.reason.split(':').next().unwrap_or_default();
             format!("{:?} {}{} {reason}", gone.services, gone.name, addresses.join("+"))
@@ -174,7 +176,7 @@ mod tests {
 
     #[test]
     fn reports_only_departed_instances() {
-        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        let mut tracker = LostInstanceTracker::new("/s", Vec::new());
         let none: [&str; 0] = [];
         let two = [("web/80-tcp", "a:80"), ("web/80-tcp.1", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(observe(&mut tracker, &two, &[]), none);
@@ -206,7 +208,7 @@ mod tests {
             ("_instances/web/1", one.as_str()),
             ("_instances/web/2", two.as_str()),
         ];
-        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        let mut tracker = LostInstanceTracker::new("/s", Vec::new());
         assert!(observe(&mut tracker, &both, &[]).is_empty());
         let left = [("web/80-tcp", "a:80"), ("_instances/web/2", two.as_str())];
         let gone = observe(&mut tracker, &left, &[]);
@@ -229,13 +231,13 @@ mod tests {
             ("_instances/web/7", healthy.as_str()),
         ];
         let expected = r#"{"web": 0, "web1": 0} web1a:80+a:81 unhealthy"#;
-        let mut tracker = DepartureTracker::new("/s", Vec::new());
+        let mut tracker = LostInstanceTracker::new("/s", Vec::new());
         assert!(observe(&mut tracker, &all, &[]).is_empty());
         assert_eq!(
             observe(&mut tracker, &[("_instances/web/7", &unhealthy)], &[]),
             [expected]
         );
-        let mut tracker = DepartureTracker::new("/s", vec!["web".to_owned()]);
+        let mut tracker = LostInstanceTracker::new("/s", vec!["web".to_owned()]);
         assert!(observe(&mut tracker, &all, &[]).is_empty());
         let last = r#"[{"id":"7","state":"gone","reason":"exit code 1"},{"id":"7","state":"healthy"}]"#;
         assert_eq!(

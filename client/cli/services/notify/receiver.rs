@@ -34,7 +34,7 @@ pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBa
     let mut receivers: Vec<(Receiver, usize)> = receivers.map(|receiver| (receiver, 0)).collect();
     while let Some(batch) = queue.recv().await {
         for (receiver, lost) in &mut receivers {
-            match receiver.send_with_retries(&batch.document(*lost)).await {
+            match receiver.send_with_retries(&batch.to_json_payload(*lost)).await {
                 Ok(()) => *lost = 0,
                 Err(why) => {
                     *lost += batch.count();

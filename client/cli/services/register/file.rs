@@ -9,7 +9,7 @@ use crate::args::ServiceFlags;
 use crate::config_file;
 use crate::config_yaml::{Token, Tokens};
 
-const NOT_A_SERVICE: &str = "expected service names, each with a mapping of FLAG: VALUE";
+const INVALID_STRUCTURE_MESSAGE: &str = "expected service names, each with a mapping of FLAG: VALUE";
 
 /// A service entry whose settings are not yet validated.
 #[derive(Debug)]
@@ -50,12 +50,13 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
         let error_at = |line: usize, what: &str| format!("{} line {line}: {}: {what}", file.display(), entry.name);
         let mut args = Vec::new();
         for Setting { flag, value, line } in &entry.settings {
-            let arg = flag_of(&command, flag).ok_or_else(|| error_at(*line, &format!("there is no setting {flag}")))?;
+            let arg =
+                find_flag(&command, flag).ok_or_else(|| error_at(*line, &format!("there is no setting {flag}")))?;
             config_file::validate_value(arg, value).map_err(|why| error_at(*line, &why))?;
             args.push(format!("--{flag}={value}"));
         }
         if !entry.settings.iter().any(|setting| setting.flag == "name") {
-            let arg = flag_of(&command, "name").ok_or_else(|| error_at(entry.line, "it has no name"))?;
+            let arg = find_flag(&command, "name").ok_or_else(|| error_at(entry.line, "it has no name"))?;
             config_file::validate_value(arg, &entry.name).map_err(|why| error_at(entry.line, &why))?;
             args.push(format!("--name={}", entry.name));
         }
@@ -78,32 +79,32 @@ fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, Str
     Ok(found)
 }
 
-fn flag_of<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
+fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(flag))
 }
 
 fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<Entry>, String> {
     let mut entries: Vec<Entry> = Vec::new();
-    if !tokens.enter_document(NOT_A_SERVICE)? {
+    if !tokens.enter_document(INVALID_STRUCTURE_MESSAGE)? {
         return Ok(entries);
     }
-    while let Some(name) = name(&mut tokens)? {
+    while let Some(name) = next_mapping_key(&mut tokens)? {
         let line = tokens.line;
         if entries.iter().any(|entry| entry.name == name) {
             return tokens.error(&format!("{name}: duplicate service"));
         }
         let Token::Mapping = tokens.next()? else {
-            return tokens.error(NOT_A_SERVICE);
+            return tokens.error(INVALID_STRUCTURE_MESSAGE);
         };
         let mut settings: Vec<Setting> = Vec::new();
-        while let Some(flag) = self::name(&mut tokens)? {
+        while let Some(flag) = self::next_mapping_key(&mut tokens)? {
             let line = tokens.line;
             if settings.iter().any(|setting| setting.flag == flag) {
                 return tokens.error(&format!("{name}: duplicate setting {flag}"));
             }
             let value = match tokens.next()? {
                 Token::Text(value) => value,
-                Token::List => Some(tokens.list(&flag)?),
+                Token::List => Some(tokens.read_list(&flag)?),
                 Token::Mapping | Token::Close | Token::Document | Token::End => {
                     return tokens.error(&format!("{name}: {flag}: expected a string, a number or a list"));
                 }
@@ -117,7 +118,7 @@ fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<Entry>, String> {
 }
 
 /// The next key of a YAML mapping; `None` at its end.
-fn name(tokens: &mut Tokens<'_>) -> Result<Option<String>, String> {
+fn next_mapping_key(tokens: &mut Tokens<'_>) -> Result<Option<String>, String> {
     match tokens.next()? {
         Token::Close => Ok(None),
         Token::Text(Some(name)) => Ok(Some(name)),
@@ -134,12 +135,12 @@ fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, S
     let table = table.map_err(|error| error_at(error.span().unwrap_or_default().start, error.message()))?;
     let services = table.get_ref().iter().map(|(name, service)| {
         let DeValue::Table(settings) = service.get_ref() else {
-            return Err(error_at(name.span().start, NOT_A_SERVICE));
+            return Err(error_at(name.span().start, INVALID_STRUCTURE_MESSAGE));
         };
         let parsed_settings = settings.iter().map(|(flag, value)| {
             let at = value.span().start;
             let flag: &str = flag.get_ref();
-            let arg = flag_of(command, flag);
+            let arg = find_flag(command, flag);
             let arg = arg.ok_or_else(|| error_at(at, &format!("{}: there is no setting {flag}", name.get_ref())))?;
             let value = config_file::to_flag_value(value.get_ref(), arg);
             Ok(Setting {

@@ -45,7 +45,7 @@ impl LocalRegistry {
         for flags in services {
             for address in &flags.addr {
                 let name = flags.name.as_deref().unwrap_or_default();
-                let id = id(name, address);
+                let id = stable_instance_id(name, address);
                 let same = old.remove(&id).filter(|old| old.flags == flags);
                 let instance = same.unwrap_or_else(|| Instance::new(&id, &flags, address));
                 self.instances.insert(id, instance);
@@ -56,7 +56,7 @@ impl LocalRegistry {
 
     /// Republishes the registrations on every health change, forever. Unhealthy instances are included so
     /// that `berth why` can explain them.
-    pub(super) async fn follow(&mut self) {
+    pub(super) async fn publish_health_changes(&mut self) {
         loop {
             let mut changes = JoinSet::new();
             for instance in self.instances.values() {
@@ -144,7 +144,7 @@ fn registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Reg
 }
 
 /// A container-style ID, stable for a given host and service, so that a restarted process reuses its keys.
-fn id(name: &str, address: &ServiceAddress) -> String {
+fn stable_instance_id(name: &str, address: &ServiceAddress) -> String {
     let host = nix::unistd::gethostname().unwrap_or_default();
     let part = |part: u8| {
         let mut hasher = DefaultHasher::new();
@@ -191,7 +191,7 @@ mod tests {
             state("checked") == Some(InstanceState::Healthy) && state("failing") == Some(InstanceState::Unhealthy)
         };
         tokio::select! {
-            () = registry.follow() => {}
+            () = registry.publish_health_changes() => {}
             settled = receiver.wait_for(is_settled) => {
                 let settled = settled.expect("a registry");
                 let failing = settled.iter().find(|found| !found.is_found()).expect("the failing one");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// Substitutes one file's paths into a command. Other `{{…}}` expressions are left unchanged, since
 /// `docker --format` uses them too.
-pub(super) fn line(command: &str, src: &Path, dest: &Path) -> Result<String, String> {
+pub(super) fn expand_placeholders(command: &str, src: &Path, dest: &Path) -> Result<String, String> {
     let (mut line, mut rest) = (String::new(), command);
     while let Some((before, after)) = rest.split_once("{{") {
         line.push_str(before);
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn substitutes_paths_into_commands() {
-        let odd = |command| line(command, Path::new("/a b/.x'y.berth"), Path::new("/x"));
+        let odd = |command| expand_placeholders(command, Path::new("/a b/.x'y.berth"), Path::new("/x"));
         for (command, expected) in [
             ("haproxy -c -f {{ .src }}", r"haproxy -c -f '/a b/.x'\''y.berth'"),
             ("cp {{.src}} {{- .dest -}}.old", r"cp '/a b/.x'\''y.berth' /x.old"),
@@ -63,7 +63,7 @@ mod tests {
         ] {
             assert_eq!(odd(command), Ok(expected.to_owned()), "{command}");
         }
-        let plain = line("nginx -t -c \"{{.src}}\"", Path::new("/etc/.x.berth"), Path::new("/x"));
+        let plain = expand_placeholders("nginx -t -c \"{{.src}}\"", Path::new("/etc/.x.berth"), Path::new("/x"));
         assert_eq!(plain, Ok("nginx -t -c \"/etc/.x.berth\"".to_owned()));
         assert!(odd("{{.scr}}").is_err_and(|why| why.contains("there is no {{.scr}}")));
     }

@@ -17,12 +17,12 @@ pub(super) const OUTPUT_FUNCTION: &str = "value that is written";
 /// Fields of the records returned by `get` and `gets`.
 pub(super) const PAIR_FIELDS: [&str; 2] = ["Key", "Value"];
 
-pub(super) fn add(functions: &mut FuncMap) {
-    functions.insert(FIELD_FUNCTION.to_owned(), Arc::new(field));
-    functions.insert(OUTPUT_FUNCTION.to_owned(), Arc::new(write));
+pub(super) fn register_functions(functions: &mut FuncMap) {
+    functions.insert(FIELD_FUNCTION.to_owned(), Arc::new(resolve_field_chain));
+    functions.insert(OUTPUT_FUNCTION.to_owned(), Arc::new(check_output_value));
 }
 
-fn field(values: &[Value]) -> gotmpl::Result<Value> {
+fn resolve_field_chain(values: &[Value]) -> gotmpl::Result<Value> {
     let Some((first, names)) = values.split_first() else {
         return Ok(Value::Nil);
     };
@@ -38,7 +38,10 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
     match value {
         Value::Map(fields) => match value.field(name) {
             Some(found) => Ok(found.clone()),
-            None => match RECORDS.into_iter().find(|record| has_exact_fields(fields, record)) {
+            None => match RECORD_FIELD_SETS
+                .into_iter()
+                .find(|record| has_exact_fields(fields, record))
+            {
                 Some(record) => Err(format!("there is no .{name}, only .{}", record.join(", ."))),
                 // Fields of parsed JSON are optional.
                 None => Ok(Value::Nil),
@@ -59,13 +62,13 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
 }
 
 /// Field sets of the records that template functions return. Accessing any other field is an error.
-const RECORDS: [&[&str]; 3] = [&PAIR_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
+const RECORD_FIELD_SETS: [&[&str]; 3] = [&PAIR_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
 
 fn has_exact_fields(fields: &BTreeMap<Arc<str>, Value>, record: &[&str]) -> bool {
     fields.len() == record.len() && record.iter().all(|name| fields.contains_key(*name))
 }
 
-fn write(values: &[Value]) -> gotmpl::Result<Value> {
+fn check_output_value(values: &[Value]) -> gotmpl::Result<Value> {
     match values {
         [action_text, Value::Nil] => Err(TemplateError::Exec(format!("{action_text} has no value"))),
         [.., value] => Ok(value.clone()),

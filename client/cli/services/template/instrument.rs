@@ -53,10 +53,10 @@ impl<'a> Instrumenter<'a> {
     }
 
     /// Instruments the main template or a `define` block. An error includes its line number.
-    pub(super) fn template(&mut self, body: &mut ListNode, has_name: bool) -> Result<(), (usize, String)> {
+    pub(super) fn instrument_template(&mut self, body: &mut ListNode, has_name: bool) -> Result<(), (usize, String)> {
         self.variables = vec!["$".into()];
         (self.has_dot, self.has_root) = (has_name, has_name);
-        self.list(body);
+        self.visit_list(body);
         self.first_error.take().map_or(Ok(()), Err)
     }
 
@@ -64,25 +64,25 @@ impl<'a> Instrumenter<'a> {
         self.first_error.get_or_insert_with(|| (pos.line, message()));
     }
 
-    fn list(&mut self, list: &mut ListNode) {
+    fn visit_list(&mut self, list: &mut ListNode) {
         let nodes = std::mem::take(&mut list.nodes);
         for mut node in nodes {
-            if let Some(pos) = self.node(&mut node) {
-                list.nodes.push(mark(pos));
+            if let Some(pos) = self.visit_node(&mut node) {
+                list.nodes.push(line_marker_node(pos));
             }
             list.nodes.push(node);
         }
     }
 
     /// Visits a node. Returns its position if it can fail at runtime.
-    fn node(&mut self, node: &mut Node) -> Option<Pos> {
+    fn visit_node(&mut self, node: &mut Node) -> Option<Pos> {
         match node {
             Node::List(list) => {
-                self.list(list);
+                self.visit_list(list);
                 None
             }
             Node::Action(action) => {
-                self.pipe(&mut action.pipe);
+                self.visit_pipeline(&mut action.pipe);
                 if action.pipe.decl.is_empty() {
                     let excerpt = Expr::String(action.pos, self.action_excerpt(action.pos).into());
                     let args = vec![Expr::Identifier(action.pos, OUTPUT_FUNCTION.into()), excerpt];
@@ -91,42 +91,42 @@ impl<'a> Instrumenter<'a> {
                 }
                 Some(action.pos)
             }
-            Node::If(branch) => Some(self.branch(branch, false)),
-            Node::Range(branch) | Node::With(branch) => Some(self.branch(branch, true)),
+            Node::If(branch) => Some(self.visit_branch(branch, false)),
+            Node::Range(branch) | Node::With(branch) => Some(self.visit_branch(branch, true)),
             Node::Template(call) => {
                 if !self.templates.contains(&call.name) {
                     self.record_error(call.pos, || format!("undefined template {:?}", call.name.as_str()));
                 }
                 if let Some(pipe) = &mut call.pipe {
-                    self.pipe(pipe);
+                    self.visit_pipeline(pipe);
                 }
                 Some(call.pos)
             }
             Node::Define(part) => {
-                self.list(&mut part.body);
+                self.visit_list(&mut part.body);
                 None
             }
             Node::Text(_) | Node::Break(_) | Node::Continue(_) => None,
         }
     }
 
-    fn branch(&mut self, branch: &mut BranchNode, sets_dot: bool) -> Pos {
+    fn visit_branch(&mut self, branch: &mut BranchNode, sets_dot: bool) -> Pos {
         let (outer_variables, had_dot) = (self.variables.len(), self.has_dot);
-        self.pipe(&mut branch.pipe);
+        self.visit_pipeline(&mut branch.pipe);
         self.has_dot |= sets_dot;
-        self.list(&mut branch.body);
+        self.visit_list(&mut branch.body);
         self.has_dot = had_dot;
         if let Some(body) = &mut branch.else_body {
-            self.list(body);
+            self.visit_list(body);
         }
         self.variables.truncate(outer_variables);
         branch.pos
     }
 
-    fn pipe(&mut self, pipe: &mut PipeNode) {
+    fn visit_pipeline(&mut self, pipe: &mut PipeNode) {
         for (at, command) in pipe.commands.iter_mut().enumerate() {
             for expression in &mut command.args {
-                self.expression(expression);
+                self.visit_expression(expression);
             }
             if let Some(Expr::Identifier(_, name)) = command.args.first_mut()
                 && at > 0
@@ -140,17 +140,17 @@ impl<'a> Instrumenter<'a> {
             return;
         }
         for name in &pipe.decl {
-            self.variable(pipe.pos, name);
+            self.check_variable_defined(pipe.pos, name);
         }
     }
 
-    fn variable(&mut self, pos: Pos, name: &SmolStr) {
+    fn check_variable_defined(&mut self, pos: Pos, name: &SmolStr) {
         if !self.variables.contains(name) {
             self.record_error(pos, || format!("undefined variable {name}: {name} := … declares it"));
         }
     }
 
-    fn expression(&mut self, expression: &mut Expr) {
+    fn visit_expression(&mut self, expression: &mut Expr) {
         match expression {
             Expr::Identifier(pos, name) => {
                 if !self.functions.contains(name.as_str()) {
@@ -161,25 +161,25 @@ impl<'a> Instrumenter<'a> {
                     });
                 }
             }
-            Expr::Pipe(_, pipe) => self.pipe(pipe),
+            Expr::Pipe(_, pipe) => self.visit_pipeline(pipe),
             Expr::Chain(pos, inner, fields) => {
-                self.expression(inner);
+                self.visit_expression(inner);
                 // Do not rewrite a field chain on a function name, which may be followed by arguments.
                 if !matches!(**inner, Expr::Identifier(..)) {
-                    *expression = field(*pos, (**inner).clone(), fields);
+                    *expression = field_lookup_call(*pos, (**inner).clone(), fields);
                 }
             }
             Expr::Field(pos, fields) => {
                 self.check_dot(*pos, self.has_dot, fields);
-                *expression = field(*pos, Expr::Dot(*pos), fields);
+                *expression = field_lookup_call(*pos, Expr::Dot(*pos), fields);
             }
             Expr::Variable(pos, name, fields) => {
-                self.variable(*pos, name);
+                self.check_variable_defined(*pos, name);
                 if !fields.is_empty() {
                     if name.as_str() == "$" {
                         self.check_dot(*pos, self.has_root, fields);
                     }
-                    *expression = field(*pos, Expr::Variable(*pos, name.clone(), Vec::new()), fields);
+                    *expression = field_lookup_call(*pos, Expr::Variable(*pos, name.clone(), Vec::new()), fields);
                 }
             }
             Expr::Dot(_) | Expr::String(..) | Expr::Number(..) | Expr::Bool(..) | Expr::Nil(_) => {}
@@ -209,14 +209,14 @@ impl<'a> Instrumenter<'a> {
 }
 
 /// Rewrites a field access as a call to the internal field lookup function.
-fn field(pos: Pos, value: Expr, fields: &[SmolStr]) -> Expr {
+fn field_lookup_call(pos: Pos, value: Expr, fields: &[SmolStr]) -> Expr {
     let names = fields.iter().map(|name| Expr::String(pos, name.as_str().into()));
     let function = Expr::Identifier(pos, FIELD_FUNCTION.into());
     let args = [function, value].into_iter().chain(names).collect();
-    Expr::Pipe(pos, pipe(pos, args))
+    Expr::Pipe(pos, single_command_pipeline(pos, args))
 }
 
-fn mark(pos: Pos) -> Node {
+fn line_marker_node(pos: Pos) -> Node {
     let line = i64::try_from(pos.line).unwrap_or_default();
     let args = vec![
         Expr::Identifier(pos, LINE_MARKER_FUNCTION.into()),
@@ -224,11 +224,11 @@ fn mark(pos: Pos) -> Node {
     ];
     Node::Action(ActionNode {
         pos,
-        pipe: pipe(pos, args),
+        pipe: single_command_pipeline(pos, args),
     })
 }
 
-fn pipe(pos: Pos, args: Vec<Expr>) -> PipeNode {
+fn single_command_pipeline(pos: Pos, args: Vec<Expr>) -> PipeNode {
     PipeNode {
         pos,
         decl: Vec::new(),

@@ -7,9 +7,9 @@ use serde::Deserialize;
 use toml::de::Error;
 
 use super::atomic_file::Ownership;
-use super::commands::line;
+use super::commands::expand_placeholders;
 use super::scope::Scope;
-use crate::args::{Owner, TemplateArgs, TemplatePair};
+use crate::args::{Owner, TemplateAndTarget, TemplateArgs};
 use crate::config_file;
 
 /// One file to render from a template.
@@ -57,7 +57,7 @@ struct ConfdSettings {
 /// Collects all jobs from the command line. Fails on an invalid resource or command.
 pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
-    for TemplatePair { file, target } in &args.templates {
+    for TemplateAndTarget { file, target } in &args.templates {
         if target.is_none() && file.is_dir() {
             for resource in resources_in(file)? {
                 jobs.push(job_from_resource(&resource, args)?);
@@ -81,9 +81,9 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
     for job in &jobs {
         // Validate the commands now rather than when a file first changes.
         for (flag, command) in [("--check", &job.check), ("--reload", &job.reload)] {
-            let found = command
-                .as_ref()
-                .map_or(Ok(String::new()), |command| line(command, Path::new(""), Path::new("")));
+            let found = command.as_ref().map_or(Ok(String::new()), |command| {
+                expand_placeholders(command, Path::new(""), Path::new(""))
+            });
             found.map_err(|why| format!("{flag}: {why}"))?;
         }
     }

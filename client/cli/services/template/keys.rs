@@ -7,44 +7,44 @@ use gotmpl::{FuncMap, Value};
 
 use super::pattern::matches;
 use super::reader::{StoreReader, normalize_key};
-use super::scope::{Files, Scope};
-use super::values::{Arguments, base, register, text};
+use super::scope::{KeyValuePairs, Scope};
+use super::values::{Arguments, base, register, string_value};
 
 /// Registers the key functions, restricted to the keys in `scope`.
-pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Scope) {
+pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Scope) {
     let scoped_reader = |reader: &Arc<StoreReader>| {
         let (reader, scope) = (Arc::clone(reader), scope.clone());
-        move |args: Arguments<'_>, key: &str| scope.files(&reader, args, key)
+        move |args: Arguments<'_>, key: &str| scope.read_visible_keys(&reader, args, key)
     };
     for name in ["getv", "key", "keyOrDefault"] {
         let (files, scope) = (scoped_reader(reader), scope.clone());
         register(functions, name, move |args| {
-            let key = normalize_key(&args.text(0)?);
-            match value(files(args, &key)?, &key) {
-                Some(value) => Ok(text(value)),
-                None if args.values.len() > 1 => Ok(text(args.text(1)?)),
+            let key = normalize_key(&args.string_at(0)?);
+            match find_value(files(args, &key)?, &key) {
+                Some(value) => Ok(string_value(value)),
+                None if args.values.len() > 1 => Ok(string_value(args.string_at(1)?)),
                 None => Err(args.error(&format!("there is no key {}", scope.full_key(&key)))),
             }
         });
     }
     let (files, scope) = (scoped_reader(reader), scope.clone());
     register(functions, "get", move |args| {
-        let key = normalize_key(&args.text(0)?);
-        let found = value(files(args, &key)?, &key);
+        let key = normalize_key(&args.string_at(0)?);
+        let found = find_value(files(args, &key)?, &key);
         let found = found.ok_or_else(|| args.error(&format!("there is no key {}", scope.full_key(&key))))?;
-        Ok(pair(&key, &found))
+        Ok(key_value_record(&key, &found))
     });
     for name in ["exists", "keyExists"] {
         let files = scoped_reader(reader);
         register(functions, name, move |args| {
-            let key = normalize_key(&args.text(0)?);
-            Ok(Value::Bool(value(files(args, &key)?, &key).is_some()))
+            let key = normalize_key(&args.string_at(0)?);
+            Ok(Value::Bool(find_value(files(args, &key)?, &key).is_some()))
         });
     }
     let files = scoped_reader(reader);
     register(functions, "gets", move |args| {
         let found = matching_keys(args, &files)?;
-        let pairs = found.iter().map(|(key, value)| pair(key, value));
+        let pairs = found.iter().map(|(key, value)| key_value_record(key, value));
         Ok(pairs.collect::<Vec<_>>().into())
     });
     let files = scoped_reader(reader);
@@ -52,33 +52,37 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Sc
         let found = matching_keys(args, &files)?;
         let mut values: Vec<String> = found.into_iter().map(|(_, value)| value).collect();
         values.sort();
-        Ok(values.iter().map(text).collect::<Vec<_>>().into())
+        Ok(values.iter().map(string_value).collect::<Vec<_>>().into())
     });
     for (name, only_directories) in [("ls", false), ("lsdir", true)] {
         let files = scoped_reader(reader);
         register(functions, name, move |args| {
-            let key = normalize_key(&args.text(0)?);
-            let names = names(&files(args, &key)?, &key, only_directories);
-            Ok(names.iter().map(text).collect::<Vec<_>>().into())
+            let key = normalize_key(&args.string_at(0)?);
+            let names = child_names(&files(args, &key)?, &key, only_directories);
+            Ok(names.iter().map(string_value).collect::<Vec<_>>().into())
         });
     }
 }
 
-fn value(files: Files, key: &str) -> Option<String> {
+fn find_value(files: KeyValuePairs, key: &str) -> Option<String> {
     files.into_iter().find(|(name, _)| name == key).map(|(_, value)| value)
 }
 
 /// A key-value record with confd's field names.
-fn pair(key: &str, value: &str) -> Value {
-    BTreeMap::from([("Key".to_owned(), text(key)), ("Value".to_owned(), text(value))]).into()
+fn key_value_record(key: &str, value: &str) -> Value {
+    BTreeMap::from([
+        ("Key".to_owned(), string_value(key)),
+        ("Value".to_owned(), string_value(value)),
+    ])
+    .into()
 }
 
 /// The keys and values that match a glob such as `/app/*/port`.
 fn matching_keys(
     args: Arguments<'_>,
-    files: impl Fn(Arguments<'_>, &str) -> Result<Files, gotmpl::TemplateError>,
-) -> Result<Files, gotmpl::TemplateError> {
-    let pattern = normalize_key(&args.text(0)?);
+    files: impl Fn(Arguments<'_>, &str) -> Result<KeyValuePairs, gotmpl::TemplateError>,
+) -> Result<KeyValuePairs, gotmpl::TemplateError> {
+    let pattern = normalize_key(&args.string_at(0)?);
     let fixed = pattern
         .split('/')
         .take_while(|part| !part.contains(['*', '?', '[', '\\']));
@@ -89,7 +93,7 @@ fn matching_keys(
 }
 
 /// The names of a directory's children, or a key's own base name.
-fn names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
+fn child_names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
     let names = files.iter().filter_map(|(key, _)| {
         if key == directory {
             return (!only_directories).then(|| base(key).to_owned());
@@ -110,11 +114,19 @@ mod tests {
     #[test]
     fn listings_have_names_only() {
         let files = ["/a/b/c", "/a/b/d", "/a/e"].map(|key| (key.to_owned(), String::new()));
-        let list = |directory, only| names(&files, directory, only).into_iter().collect::<Vec<_>>().join(" ");
+        let list = |directory, only| {
+            child_names(&files, directory, only)
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         assert_eq!(list("/a", false), "b e");
         assert_eq!(list("/a", true), "b");
         assert_eq!(list("/", false), "a");
-        assert_eq!(names(&files[2..], "/a/e", false).into_iter().collect::<Vec<_>>(), ["e"]);
-        assert!(names(&files[2..], "/a/e", true).is_empty());
+        assert_eq!(
+            child_names(&files[2..], "/a/e", false).into_iter().collect::<Vec<_>>(),
+            ["e"]
+        );
+        assert!(child_names(&files[2..], "/a/e", true).is_empty());
     }
 }

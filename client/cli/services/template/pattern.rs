@@ -18,7 +18,7 @@ fn matches_segment(pattern: &[char], name: &[char]) -> bool {
         if pattern.get(at) == Some(&'*') {
             at += 1;
             star = Some((at, read));
-        } else if let Some(next) = pattern.get(at..).and_then(|rest| letter(rest, name[read])) {
+        } else if let Some(next) = pattern.get(at..).and_then(|rest| match_char(rest, name[read])) {
             at += next;
             read += 1;
         } else if let Some((after, from)) = star {
@@ -32,7 +32,7 @@ fn matches_segment(pattern: &[char], name: &[char]) -> bool {
 }
 
 /// Matches one character and returns the number of pattern characters consumed.
-fn letter(pattern: &[char], letter: char) -> Option<usize> {
+fn match_char(pattern: &[char], letter: char) -> Option<usize> {
     match pattern {
         ['?', ..] => Some(1),
         ['\\', wanted, ..] => (*wanted == letter).then_some(2),

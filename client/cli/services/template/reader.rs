@@ -43,9 +43,9 @@ impl StoreReader {
     }
 
     /// The keys and values at or below `key`, sorted by key.
-    pub(super) fn files(&self, key: &str) -> Result<Vec<(String, String)>, String> {
+    pub(super) fn read_subtree(&self, key: &str) -> Result<Vec<(String, String)>, String> {
         let key = normalize_key(key);
-        if !self.cache().covers(&key) {
+        if !self.cache().is_cached(&key) {
             self.fetch(&key)?;
         }
         let below = format!("{}/", key.trim_end_matches('/'));
@@ -84,7 +84,7 @@ impl StoreReader {
 
 impl ReadCache {
     /// Whether a key is cached, directly or through a parent directory. Listings do not include hidden keys.
-    fn covers(&self, key: &str) -> bool {
+    fn is_cached(&self, key: &str) -> bool {
         let read = |above: &str| self.read_indexes.contains_key(above) && !is_hidden_below(above, key);
         let ends = key.match_indices('/').map(|(at, _)| at).skip(1);
         read("/") || read(key) || ends.into_iter().any(|end| read(&key[..end]))
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn cached_directory_covers_its_visible_descendants() {
         let mut cache = ReadCache::default();
-        assert!(!cache.covers("/a"));
+        assert!(!cache.is_cached("/a"));
         cache.read_indexes.insert("/a/b".to_owned(), 1);
         for (key, known) in [
             ("/a/b", true),
@@ -122,10 +122,10 @@ mod tests {
             ("/a", false),
             ("/", false),
         ] {
-            assert_eq!(cache.covers(key), known, "{key}");
+            assert_eq!(cache.is_cached(key), known, "{key}");
         }
         cache.read_indexes.insert("/".to_owned(), 1);
-        assert!(cache.covers("/x") && cache.covers("/") && !cache.covers("/_x"));
+        assert!(cache.is_cached("/x") && cache.is_cached("/") && !cache.is_cached("/_x"));
     }
 
     #[test]

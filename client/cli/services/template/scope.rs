@@ -6,7 +6,7 @@ use super::reader::{StoreReader, normalize_key};
 use super::values::Arguments;
 
 /// Keys with their values.
-pub(super) type Files = Vec<(String, String)>;
+pub(super) type KeyValuePairs = Vec<(String, String)>;
 
 /// A prefix implicitly prepended to a template's keys, and the subtrees visible under it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,8 +31,13 @@ impl Scope {
     }
 
     /// The visible keys and values at or below `key`, with the prefix stripped.
-    pub(super) fn files(&self, reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Files, TemplateError> {
-        let found = reader.files(&self.full_key(key));
+    pub(super) fn read_visible_keys(
+        &self,
+        reader: &StoreReader,
+        args: Arguments<'_>,
+        key: &str,
+    ) -> Result<KeyValuePairs, TemplateError> {
+        let found = reader.read_subtree(&self.full_key(key));
         let mut found = found.map_err(|why| args.error(&why))?;
         for (name, _) in &mut found {
             *name = normalize_key(name.strip_prefix(&self.prefix).unwrap_or(name));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gotmpl::{FuncMap, TemplateError, Value};
 
 use super::reader::StoreReader;
-use super::values::{Arguments, register, text};
+use super::values::{Arguments, register, string_value};
 use crate::args::parse_port_filter;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
@@ -21,10 +21,10 @@ pub(super) const ENDPOINT_FIELDS: [&str; 14] = [
 pub(super) const SERVICE_FIELDS: [&str; 5] = ["name", "tags", "instances", "Name", "Tags"];
 
 /// Registers the service functions. `directory` is the key prefix of all services.
-pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory: &str) {
+pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory: &str) {
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
     register(functions, "service", move |args| {
-        let query = args.text(0)?;
+        let query = args.string_at(0)?;
         let is_plain = !query.contains(['|', '@']) || !endpoints(&store, args, &prefix, &query)?.is_empty();
         let name = if is_plain {
             query.as_str()
@@ -38,7 +38,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
         };
         let mut found = endpoints(&store, args, &prefix, name)?;
         let has_tag = |endpoint: &Value| {
-            let tags = endpoint.field("tags").map(texts).unwrap_or_default();
+            let tags = endpoint.field("tags").map(list_to_strings).unwrap_or_default();
             tags.iter().any(|found| found == tag)
         };
         found.retain(has_tag);
@@ -46,7 +46,7 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
     });
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
     register(functions, "services", move |args| {
-        let documents = documents(&store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
+        let documents = read_instances(&store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
         let known = read_endpoints(&store, args, (&prefix, &prefix), &documents)?;
         let services = known.iter().map(|(name, endpoints)| {
             let endpoints = endpoints
@@ -54,10 +54,10 @@ pub(super) fn add(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory:
                 .map(|endpoint| endpoint_value(name, endpoint, &documents));
             let endpoints: Vec<Value> = endpoints.collect();
             let tags = endpoints.iter().filter_map(|endpoint| endpoint.field("tags"));
-            let tags: BTreeSet<String> = tags.flat_map(texts).collect();
-            let tags: Value = tags.iter().map(text).collect::<Vec<_>>().into();
-            let name = text(name);
-            map(
+            let tags: BTreeSet<String> = tags.flat_map(list_to_strings).collect();
+            let tags: Value = tags.iter().map(string_value).collect::<Vec<_>>().into();
+            let name = string_value(name);
+            build_record(
                 SERVICE_FIELDS,
                 [name.clone(), tags.clone(), endpoints.into(), name, tags],
             )
@@ -86,13 +86,13 @@ fn endpoints(store: &StoreReader, args: Arguments<'_>, prefix: &str, name: &str)
         return Err(args.error(&format!("{name:?} is not a valid service name: {reason}")));
     }
     let key = format!("{prefix}/{name}");
-    let mut instances = documents(store, args, &format!("{prefix}/{INSTANCES_DIR}/{name}"))?;
+    let mut instances = read_instances(store, args, &format!("{prefix}/{INSTANCES_DIR}/{name}"))?;
     let mut known = read_endpoints(store, args, (prefix, &key), &instances)?;
     if known
         .values()
         .any(|endpoints| EndpointOwners::new(&instances).needs_more_documents(endpoints))
     {
-        instances = documents(store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
+        instances = read_instances(store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
         known = read_endpoints(store, args, (prefix, &key), &instances)?;
     }
     let known = known.remove(name).unwrap_or_default();
@@ -109,10 +109,10 @@ fn read_endpoints(
     (directory, key): (&str, &str),
     documents: &[Instance],
 ) -> Result<BTreeMap<String, Vec<ServiceEndpoint>>, TemplateError> {
-    let files = reader.files(key).map_err(|why| args.error(&why))?;
+    let files = reader.read_subtree(key).map_err(|why| args.error(&why))?;
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let holders = EndpointOwners::new(documents);
-    let mut services = endpoints::services(directory, files, &holders);
+    let mut services = endpoints::endpoints_by_service(directory, files, &holders);
     for endpoints in services.values_mut() {
         endpoints.retain(|endpoint| !holders.is_shadowed(endpoint));
         endpoints.dedup_by(|one, other| one.is_same_endpoint(other));
@@ -122,8 +122,8 @@ fn read_endpoints(
 }
 
 /// Reads the instance documents that engines publish. Older engines publish none.
-fn documents(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec<Instance>, TemplateError> {
-    let files = reader.files(key).map_err(|why| args.error(&why))?;
+fn read_instances(reader: &StoreReader, args: Arguments<'_>, key: &str) -> Result<Vec<Instance>, TemplateError> {
+    let files = reader.read_subtree(key).map_err(|why| args.error(&why))?;
     Ok(files.iter().map(|(_, document)| Instance::new(document)).collect())
 }
 
@@ -157,33 +157,33 @@ fn endpoint_value(service: &str, endpoint: &ServiceEndpoint, documents: &[Instan
     let instance = instance.unwrap_or(&unknown);
     let name = Some(instance.name.as_str()).filter(|name| !name.is_empty());
     let (host, port) = endpoint.host_and_port();
-    let tags: Value = instance.tags.iter().map(text).collect::<Vec<_>>().into();
+    let tags: Value = instance.tags.iter().map(string_value).collect::<Vec<_>>().into();
     let port = Value::Int(port.into());
     let values = [
-        text(&endpoint.address),
-        text(host),
+        string_value(&endpoint.address),
+        string_value(host),
         port.clone(),
-        text(&endpoint.protocol),
-        text(name.unwrap_or(service)),
-        text(service),
+        string_value(&endpoint.protocol),
+        string_value(name.unwrap_or(service)),
+        string_value(service),
         tags.clone(),
-        text(&instance.id),
-        text(host),
+        string_value(&instance.id),
+        string_value(host),
         port,
-        text(service),
+        string_value(service),
         tags,
-        text(&instance.id),
-        text(&instance.host),
+        string_value(&instance.id),
+        string_value(&instance.host),
     ];
-    map(ENDPOINT_FIELDS, values)
+    build_record(ENDPOINT_FIELDS, values)
 }
 
-fn map<const N: usize>(names: [&str; N], values: [Value; N]) -> Value {
+fn build_record<const N: usize>(names: [&str; N], values: [Value; N]) -> Value {
     let fields = names.into_iter().map(str::to_owned).zip(values);
     fields.collect::<BTreeMap<String, Value>>().into()
 }
 
-fn texts(list: &Value) -> Vec<String> {
+fn list_to_strings(list: &Value) -> Vec<String> {
     match list {
         Value::List(list) => list.iter().map(ToString::to_string).collect(),
         Value::Nil

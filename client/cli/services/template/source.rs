@@ -13,7 +13,7 @@ use super::instrument::{Instrumenter, LINE_MARKER_FUNCTION, PIPE_FIRST_FUNCTIONS
 use crate::format::blocks;
 
 /// Go's built-in template functions.
-const BUILT_IN: [&str; 19] = [
+const BUILT_IN_FUNCTIONS: [&str; 19] = [
     "and", "call", "eq", "ge", "gt", "html", "index", "js", "le", "len", "lt", "ne", "not", "or", "print", "printf",
     "println", "slice", "urlquery",
 ];
@@ -35,13 +35,13 @@ impl ParsedTemplate {
         let parsed = Parser::new(text, "{{", "}}").and_then(Parser::parse);
         let (mut body, mut defined) = parsed.map_err(|error| format_error(&file, None, &error))?;
         let mut names: BTreeSet<&str> = functions.keys().map(String::as_str).collect();
-        names.extend(BUILT_IN);
+        names.extend(BUILT_IN_FUNCTIONS);
         let mut marker = Instrumenter::new(text, &names, &defined);
-        marker.template(&mut body, false).map_err(error_at)?;
+        marker.instrument_template(&mut body, false).map_err(error_at)?;
         for part in &mut defined {
-            marker.template(&mut part.body, true).map_err(error_at)?;
+            marker.instrument_template(&mut part.body, true).map_err(error_at)?;
         }
-        fields::add(&mut functions);
+        fields::register_functions(&mut functions);
         for name in PIPE_FIRST_FUNCTIONS {
             if let Some(function) = functions.get(name).cloned() {
                 let rotated = move |values: &[Value]| {

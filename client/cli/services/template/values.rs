@@ -14,7 +14,7 @@ const MAX_SEQUENCE_LEN: i64 = 100_000;
 pub(super) type FunctionResult = gotmpl::Result<Value>;
 
 /// Registers all store-independent template functions.
-pub(super) fn add(functions: &mut FuncMap) {
+pub(super) fn register_functions(functions: &mut FuncMap) {
     add_string_functions(functions);
     add_list_functions(functions);
     add_number_functions(functions);
@@ -49,7 +49,7 @@ impl Arguments<'_> {
     }
 
     /// An argument as a string. Other types are formatted as they would be printed.
-    pub(super) fn text(&self, at: usize) -> Result<String, TemplateError> {
+    pub(super) fn string_at(&self, at: usize) -> Result<String, TemplateError> {
         self.value(at).map(ToString::to_string)
     }
 
@@ -77,7 +77,7 @@ impl Arguments<'_> {
     }
 }
 
-pub(super) fn text(text: impl AsRef<str>) -> Value {
+pub(super) fn string_value(text: impl AsRef<str>) -> Value {
     Value::String(text.as_ref().into())
 }
 
@@ -103,10 +103,14 @@ fn dir(path: &str) -> &str {
 }
 
 fn add_string_functions(functions: &mut FuncMap) {
-    register(functions, "base", |args| Ok(text(base(&args.text(0)?))));
-    register(functions, "dir", |args| Ok(text(dir(&args.text(0)?))));
-    register(functions, "toUpper", |args| Ok(text(args.text(0)?.to_uppercase())));
-    register(functions, "toLower", |args| Ok(text(args.text(0)?.to_lowercase())));
+    register(functions, "base", |args| Ok(string_value(base(&args.string_at(0)?))));
+    register(functions, "dir", |args| Ok(string_value(dir(&args.string_at(0)?))));
+    register(functions, "toUpper", |args| {
+        Ok(string_value(args.string_at(0)?.to_uppercase()))
+    });
+    register(functions, "toLower", |args| {
+        Ok(string_value(args.string_at(0)?.to_lowercase()))
+    });
     register(functions, "contains", |args| {
         let (whole, part) = (args.value(0)?, args.value(1)?);
         // Also accept lists, such as service tags, and consul-template's argument order.
@@ -118,30 +122,32 @@ fn add_string_functions(functions: &mut FuncMap) {
     register(functions, "in", |args| {
         Ok(Value::Bool(list_contains(&args.list(0)?, args.value(1)?)))
     });
-    register(functions, "trimSpace", |args| Ok(text(args.text(0)?.trim())));
+    register(functions, "trimSpace", |args| {
+        Ok(string_value(args.string_at(0)?.trim()))
+    });
     register(functions, "replaceAll", |args| {
-        let (old, new, whole) = (args.text(0)?, args.text(1)?, args.text(2)?);
-        Ok(text(whole.replace(&old, &new)))
+        let (old, new, whole) = (args.string_at(0)?, args.string_at(1)?, args.string_at(2)?);
+        Ok(string_value(whole.replace(&old, &new)))
     });
     register(functions, "trimSuffix", |args| {
-        let (whole, end) = (args.text(0)?, args.text(1)?);
-        Ok(text(whole.strip_suffix(&end).unwrap_or(&whole)))
+        let (whole, end) = (args.string_at(0)?, args.string_at(1)?);
+        Ok(string_value(whole.strip_suffix(&end).unwrap_or(&whole)))
     });
     register(functions, "replace", |args| {
-        let (whole, old, new) = (args.text(0)?, args.text(1)?, args.text(2)?);
+        let (whole, old, new) = (args.string_at(0)?, args.string_at(1)?, args.string_at(2)?);
         let times = if args.values.len() > 3 { args.number(3)? } else { -1 };
         // A negative count replaces all occurrences.
         let times = usize::try_from(times).unwrap_or(usize::MAX);
-        Ok(text(whole.replacen(&old, &new, times)))
+        Ok(string_value(whole.replacen(&old, &new, times)))
     });
     register(functions, "base64Encode", |args| {
-        Ok(text(STANDARD.encode(args.text(0)?)))
+        Ok(string_value(STANDARD.encode(args.string_at(0)?)))
     });
     register(functions, "base64Decode", |args| {
-        let bytes = STANDARD.decode(args.text(0)?.trim());
+        let bytes = STANDARD.decode(args.string_at(0)?.trim());
         let bytes = bytes.map_err(|error| args.error(&error.to_string()))?;
         let decoded = String::from_utf8(bytes).map_err(|_| args.error("the decoded data is not UTF-8"))?;
-        Ok(text(decoded))
+        Ok(string_value(decoded))
     });
     register(functions, "json", json);
     register(functions, "jsonArray", json);
@@ -154,7 +160,9 @@ fn json(args: Arguments<'_>) -> FunctionResult {
         let value: serde_json::Value = serde_json::from_str(document).map_err(|error| wrong(&error))?;
         return gotmpl::to_value(&value);
     }
-    Ok(text(crate::format::json(args.values.first()).to_string()))
+    Ok(string_value(
+        crate::format::value_to_json(args.values.first()).to_string(),
+    ))
 }
 
 /// Whether a list contains a value, compared by string form.
@@ -183,19 +191,19 @@ fn add_list_functions(functions: &mut FuncMap) {
     });
 
     register(functions, "split", |args| {
-        let (whole, separator) = (args.text(0)?, args.text(1)?);
+        let (whole, separator) = (args.string_at(0)?, args.string_at(1)?);
         if separator.is_empty() {
             return Ok(whole
                 .chars()
-                .map(|letter| text(letter.to_string()))
+                .map(|letter| string_value(letter.to_string()))
                 .collect::<Vec<_>>()
                 .into());
         }
-        Ok(whole.split(&separator).map(text).collect::<Vec<_>>().into())
+        Ok(whole.split(&separator).map(string_value).collect::<Vec<_>>().into())
     });
     register(functions, "join", |args| {
         let parts: Vec<String> = args.list(0)?.iter().map(ToString::to_string).collect();
-        Ok(text(parts.join(&args.text(1)?)))
+        Ok(string_value(parts.join(&args.string_at(1)?)))
     });
     register(functions, "reverse", |args| {
         let mut list = args.list(0)?;
@@ -245,7 +253,7 @@ fn add_number_functions(functions: &mut FuncMap) {
         }
         Ok((first..=last).map(Value::Int).collect::<Vec<_>>().into())
     });
-    register(functions, "parseBool", |args| match args.text(0)?.as_str() {
+    register(functions, "parseBool", |args| match args.string_at(0)?.as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
         other => Err(args.error(&format!("{other:?} is neither true nor false"))),
@@ -255,32 +263,36 @@ fn add_number_functions(functions: &mut FuncMap) {
 fn add_environment_functions(functions: &mut FuncMap) {
     for name in ["getenv", "env"] {
         register(functions, name, |args| {
-            let found = std::env::var(args.text(0)?).ok().filter(|value| !value.is_empty());
+            let found = std::env::var(args.string_at(0)?).ok().filter(|value| !value.is_empty());
             match found {
-                Some(value) => Ok(text(value)),
-                None if args.values.len() > 1 => Ok(text(args.text(1)?)),
-                None => Ok(text("")),
+                Some(value) => Ok(string_value(value)),
+                None if args.values.len() > 1 => Ok(string_value(args.string_at(1)?)),
+                None => Ok(string_value("")),
             }
         });
     }
     register(functions, "fileExists", |args| {
-        Ok(Value::Bool(Path::new(&args.text(0)?).exists()))
+        Ok(Value::Bool(Path::new(&args.string_at(0)?).exists()))
     });
-    register(functions, "lookupIP", |args| addresses(args, |_| true));
-    register(functions, "lookupIPV4", |args| addresses(args, IpAddr::is_ipv4));
-    register(functions, "lookupIPV6", |args| addresses(args, IpAddr::is_ipv6));
+    register(functions, "lookupIP", |args| lookup_ip_addresses(args, |_| true));
+    register(functions, "lookupIPV4", |args| {
+        lookup_ip_addresses(args, IpAddr::is_ipv4)
+    });
+    register(functions, "lookupIPV6", |args| {
+        lookup_ip_addresses(args, IpAddr::is_ipv6)
+    });
 }
 
 /// Resolves a host name. The result is sorted, since resolvers shuffle it, and empty for an unknown name.
-fn addresses(args: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> FunctionResult {
-    let found = (args.text(0)?.as_str(), 0).to_socket_addrs();
+fn lookup_ip_addresses(args: Arguments<'_>, fits: fn(&IpAddr) -> bool) -> FunctionResult {
+    let found = (args.string_at(0)?.as_str(), 0).to_socket_addrs();
     let mut found: Vec<IpAddr> = found.into_iter().flatten().map(|address| address.ip()).collect();
     found.retain(fits);
     found.sort();
     found.dedup();
     Ok(found
         .iter()
-        .map(|address| text(address.to_string()))
+        .map(|address| string_value(address.to_string()))
         .collect::<Vec<_>>()
         .into())
 }
@@ -292,7 +304,7 @@ mod tests {
 
     fn render(template: &str) -> String {
         let mut functions = FuncMap::new();
-        add(&mut functions);
+        register_functions(&mut functions);
         let source = ParsedTemplate::parse(Path::new("f"), template, functions);
         source.and_then(|source| source.render()).unwrap_or_else(|error| error)
     }

@@ -74,11 +74,11 @@ fn diagnose(container: &ContainerInspect) -> ContainerDiagnosis {
     ContainerDiagnosis {
         name: container.name.trim_start_matches('/').to_owned(),
         id: container.id.chars().take(12).collect(),
-        reason: reason(container),
+        reason: undiscoverable_reason(container),
     }
 }
 
-fn reason(container: &ContainerInspect) -> Option<String> {
+fn undiscoverable_reason(container: &ContainerInspect) -> Option<String> {
     let state = &container.state;
     let config = &container.config;
     let ignored = |variable: &str| {

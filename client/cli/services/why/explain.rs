@@ -18,7 +18,7 @@ pub(super) const MIN_ID_PREFIX_LEN: usize = 4;
 
 /// The data collected about the queried name.
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
+pub(super) struct DiscoveryEvidence {
     pub(super) name: String,
     /// The key prefix of all services.
     pub(super) prefix: String,
@@ -44,13 +44,13 @@ pub(super) struct Explanation {
     name: String,
     /// Whether any instance is discoverable under the name.
     pub(super) found: bool,
-    instances: Vec<Verdict>,
+    instances: Vec<InstanceDiagnosis>,
     changes: Vec<Change>,
 }
 
 /// Why one instance is or is not discoverable.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Verdict {
+struct InstanceDiagnosis {
     /// The container name, or a key without an instance document. Empty if the verdict is about the queried
     /// name itself.
     name: String,
@@ -76,14 +76,14 @@ pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
 }
 
 /// Builds the explanation from the collected evidence.
-pub(super) fn explain(evidence: &Evidence) -> Explanation {
-    let mut instances: Vec<Verdict> = evidence
+pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
+    let mut instances: Vec<InstanceDiagnosis> = evidence
         .instances
         .iter()
-        .map(|instance| instance_verdict(evidence, instance))
+        .map(|instance| diagnose_instance(evidence, instance))
         .collect();
-    instances.extend(other_key_verdicts(evidence));
-    instances.extend(unregistered_container_verdict(evidence));
+    instances.extend(diagnose_keys_without_metadata(evidence));
+    instances.extend(diagnose_unregistered_container(evidence));
     if instances.is_empty() {
         let reason = match key_segment_error(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
@@ -96,9 +96,9 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
             }
             None => "no service and no container with a port has this name".to_owned(),
         };
-        instances.push(Verdict {
+        instances.push(InstanceDiagnosis {
             reason,
-            ..Verdict::default()
+            ..InstanceDiagnosis::default()
         });
     }
     Explanation {
@@ -109,15 +109,15 @@ pub(super) fn explain(evidence: &Evidence) -> Explanation {
     }
 }
 
-fn instance_verdict(evidence: &Evidence, instance: &InstanceDocument) -> Verdict {
-    let mut verdict = Verdict {
+fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) -> InstanceDiagnosis {
+    let mut verdict = InstanceDiagnosis {
         name: instance.name.clone(),
         id: instance.id.clone(),
         host: instance.host.clone(),
         state: instance.state.clone(),
         since: instance.since.clone(),
         reason: instance.reason.clone(),
-        ..Verdict::default()
+        ..InstanceDiagnosis::default()
     };
     if instance.state != HEALTHY {
         return verdict;
@@ -156,7 +156,7 @@ fn instance_verdict(evidence: &Evidence, instance: &InstanceDocument) -> Verdict
 }
 
 /// Verdicts for service keys without an instance document: written by older engines, other programs or by hand.
-fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
+fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceDiagnosis> {
     let directory = format!("{}/{}/", evidence.prefix, evidence.name);
     let instance_addresses: BTreeSet<&str> = evidence
         .instances
@@ -174,19 +174,19 @@ fn other_key_verdicts(evidence: &Evidence) -> Vec<Verdict> {
                 None => Some("its value is no address"),
                 Some(_) => why_unreachable(value),
             };
-            Verdict {
+            InstanceDiagnosis {
                 name: key.clone(),
                 found: port.is_some(),
                 addresses: port.iter().map(|_| value.clone()).collect(),
                 reason: problem.unwrap_or("no engine tells more about this key").to_owned(),
-                ..Verdict::default()
+                ..InstanceDiagnosis::default()
             }
         })
         .collect()
 }
 
 /// The verdict for a container that exists but is not registered in the store.
-fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
+fn diagnose_unregistered_container(evidence: &DiscoveryEvidence) -> Option<InstanceDiagnosis> {
     let ContainerLookup::Found(container) = &evidence.container else {
         return None;
     };
@@ -200,20 +200,20 @@ fn unregistered_container_verdict(evidence: &Evidence) -> Option<Verdict> {
         "it is not registered: it is starting or moving, or its engine registers in no store or in another one"
             .to_owned()
     };
-    Some(Verdict {
+    Some(InstanceDiagnosis {
         name: container.name.clone(),
         id: container.id.clone(),
         reason: container.reason.clone().unwrap_or_else(unknown),
-        ..Verdict::default()
+        ..InstanceDiagnosis::default()
     })
 }
 
 impl Explanation {
     /// Renders one line per instance, then one per change. Today's times omit the date.
-    pub(super) fn text(&self, now: &str) -> String {
+    pub(super) fn render_text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {
-            text.push_str(&escaped_line(&verdict.text(&self.name, now)));
+            text.push_str(&escaped_line(&verdict.render_line(&self.name, now)));
         }
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
@@ -236,8 +236,8 @@ impl Explanation {
     }
 }
 
-impl Verdict {
-    fn text(&self, queried_name: &str, now: &str) -> String {
+impl InstanceDiagnosis {
+    fn render_line(&self, queried_name: &str, now: &str) -> String {
         let Self {
             name,
             host,

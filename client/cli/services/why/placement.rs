@@ -22,7 +22,7 @@ pub(super) async fn fetch(global: &GlobalFlags, name: &str) -> Option<PlacementR
         .next()
 }
 
-pub(super) fn text(row: &PlacementRow) -> String {
+pub(super) fn format_placement(row: &PlacementRow) -> String {
     let name = &row.name;
     if !row.refusal.is_empty() {
         return escaped_line(&format!("{name} was refused: {}", row.refusal));

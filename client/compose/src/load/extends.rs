@@ -12,7 +12,7 @@ use crate::tree::{Map, Node, Value};
 const MAX_EXTENDS_DEPTH: usize = 32;
 
 /// A file and service name in an `extends` chain; `None` is the starting file.
-type Link = (Option<PathBuf>, String);
+type ExtendsChainEntry = (Option<PathBuf>, String);
 
 impl Loader<'_> {
     /// Resolves `extends` for all services of a file.
@@ -30,7 +30,7 @@ impl Loader<'_> {
         service: &Node,
         services: &Map,
         file_vars: &FileVariables,
-        links: &mut Vec<Link>,
+        links: &mut Vec<ExtendsChainEntry>,
     ) -> Result<Node> {
         let Some(extends) = service.get("extends").filter(|node| node.value != Value::Null) else {
             return Ok(service.clone());
@@ -42,7 +42,7 @@ impl Loader<'_> {
         };
         let file = extends.get("file").and_then(Node::as_text).map(PathBuf::from);
         let other = match &file {
-            Some(file) => Some(self.services_of(file, extends, &path, file_vars)?),
+            Some(file) => Some(self.load_extended_services(file, extends, &path, file_vars)?),
             None => None,
         };
         let file = file.or_else(|| links.last().and_then(|(file, _)| file.clone()));
@@ -72,7 +72,13 @@ impl Loader<'_> {
     }
 
     /// Loads the services of an extended file. Their relative paths resolve against that file's directory.
-    fn services_of(&mut self, file: &Path, extends: &Node, path: &str, file_vars: &FileVariables) -> Result<Arc<Map>> {
+    fn load_extended_services(
+        &mut self,
+        file: &Path,
+        extends: &Node,
+        path: &str,
+        file_vars: &FileVariables,
+    ) -> Result<Arc<Map>> {
         if let Some(services) = self.extends_cache.get(file) {
             return Ok(services.clone());
         }
@@ -83,7 +89,7 @@ impl Loader<'_> {
         let legacy_services = self.legacy_services.clone();
         let mut top = Map::new();
         for tree in self.parse(file)? {
-            merge::maps(
+            merge::merge_maps(
                 &mut top,
                 self.normalize_file(tree, file.parent().unwrap_or(file), file_vars)?,
                 "",

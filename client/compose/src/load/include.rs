@@ -54,10 +54,10 @@ impl Loader<'_> {
             item.value = Value::Map(Map::from([("path".to_owned(), path)]));
         }
         let mut fields = Fields::new(item, "include", self.warnings)?;
-        let resolve_paths = |texts: Vec<String>| texts.iter().map(|text| base.path(text)).collect::<Vec<PathBuf>>();
-        let files = resolve_paths(fields.strings("path")?);
-        let env_files = resolve_paths(fields.strings("env_file")?);
-        let directory = fields.text("project_directory")?.map(|text| base.path(&text));
+        let resolve_paths = |texts: Vec<String>| texts.iter().map(|text| base.resolve(text)).collect::<Vec<PathBuf>>();
+        let files = resolve_paths(fields.take_strings("path")?);
+        let env_files = resolve_paths(fields.take_strings("env_file")?);
+        let directory = fields.take_string("project_directory")?.map(|text| base.resolve(&text));
         fields.finish();
         let Some(first) = files.first().cloned() else {
             return Err(location.error("include: expected a file path"));

@@ -5,31 +5,33 @@ use std::collections::BTreeSet;
 use berth_wire::docker::{ContainerSummary, CreateRequest};
 
 use super::Call;
-use super::engine_state::{SHORT_ID_LEN, interim_name, is_running, is_unknown, name_of, number_of};
+use super::engine_state::{
+    SHORT_ID_LEN, container_name_of, has_unknown_state, is_running, parse_temporary_name, replica_number,
+};
 use super::up::{Recreate, UpPlanner};
-use crate::names::HOST;
+use crate::names::HOST_LABEL;
 use crate::service::{ContainerRef, Service};
 
 impl UpPlanner<'_> {
     /// Reconciles a service's containers with the desired replica count and state.
-    pub(super) fn service(&mut self, service: &Service) {
-        let existing = self.existing.of_service(&service.name);
+    pub(super) fn plan_service(&mut self, service: &Service) {
+        let existing = self.existing.service_containers(&service.name);
         let scale = usize::try_from(service.scale).unwrap_or(usize::MAX);
         let kept = existing.len().min(scale);
         for surplus in &existing[kept..] {
-            self.discard_successor(surplus);
+            self.remove_leftover_replacement(surplus);
             self.remove(surplus, false, Vec::new());
         }
         let existing = &existing[..kept];
-        let hash = self.project.hash(service);
-        let forced = self.is_forced(service)
+        let hash = self.project.config_hash(service);
+        let forced = self.is_recreate_forced(service)
             || (self.shares_with_recreated(service) && self.options.recreate != Recreate::Never);
         let is_old = |container: &&&ContainerSummary| {
             self.options.recreate != Recreate::Never
                 && (forced
-                    || self.existing.successor_of(container).is_some()
-                    || self.has_old_namespace(service, container)
-                    || may_lack_files(service, container)
+                    || self.existing.find_replacement(container).is_some()
+                    || self.uses_replaced_namespace(service, container)
+                    || may_be_missing_uploads(service, container)
                     || self.has_changed(service, container, &hash))
         };
         let old: BTreeSet<&str> = existing
@@ -37,13 +39,13 @@ impl UpPlanner<'_> {
             .filter(is_old)
             .map(|container| container.id.as_str())
             .collect();
-        let taken: BTreeSet<u32> = existing.iter().map(|container| number_of(container)).collect();
+        let taken: BTreeSet<u32> = existing.iter().map(|container| replica_number(container)).collect();
         let free = (1..).filter(|number| !taken.contains(number)).take(scale - kept);
         // Dependent services refer to the containers by these names.
         let mut names: Vec<String> = Vec::new();
         for container in existing {
             names.push(if old.contains(container.id.as_str()) {
-                self.project.container_name(service, number_of(container).max(1))
+                self.project.container_name(service, replica_number(container).max(1))
             } else {
                 self.final_name(service, container).to_owned()
             });
@@ -64,7 +66,7 @@ impl UpPlanner<'_> {
             if old.contains(container.id.as_str()) {
                 self.recreate(service, container, &dependencies);
             } else {
-                self.keep(service, container, &dependencies);
+                self.keep_existing_container(service, container, &dependencies);
             }
         }
         for number in free {
@@ -84,20 +86,21 @@ impl UpPlanner<'_> {
     }
 
     /// Whether this container joined the namespace of a container that an earlier `up` has since replaced.
-    fn has_old_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
+    fn uses_replaced_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
         // During a move, the cluster may list the two containers on different hosts or without a creation time.
         let is_newer = |owner: &&ContainerSummary| {
-            owner.labels.get(HOST) == container.labels.get(HOST) && (1..owner.created).contains(&container.created)
+            owner.labels.get(HOST_LABEL) == container.labels.get(HOST_LABEL)
+                && (1..owner.created).contains(&container.created)
         };
         service.shares.namespaces.iter().flatten().any(|other| {
-            matches!(other, ContainerRef::Service(name) if self.existing.of_service(name).first().is_some_and(is_newer))
+            matches!(other, ContainerRef::Service(name) if self.existing.service_containers(name).first().is_some_and(is_newer))
         })
     }
 
     /// Removes a replacement container left by an interrupted `up`. It may be missing files, and it shares
     /// the old container's volumes.
-    fn discard_successor(&mut self, container: &ContainerSummary) -> Option<usize> {
-        let successor = self.existing.successor_of(container)?;
+    fn remove_leftover_replacement(&mut self, container: &ContainerSummary) -> Option<usize> {
+        let successor = self.existing.find_replacement(container)?;
         let call = Call::Remove {
             container: successor.id.clone(),
             // The replacement's own anonymous volumes were never used. Inherited ones are mounted by name, so
@@ -106,25 +109,29 @@ impl UpPlanner<'_> {
         };
         Some(
             self.plan
-                .add(format!("Container {}", name_of(successor)), call, Vec::new()),
+                .add(format!("Container {}", container_name_of(successor)), call, Vec::new()),
         )
     }
 
     /// The name of a container, or the one that an interrupted `up` was about to give it.
     fn final_name<'a>(&self, service: &Service, container: &'a ContainerSummary) -> &'a str {
-        let wanted = self.project.container_name(service, number_of(container).max(1));
-        let is_free = self.existing.containers.iter().all(|other| name_of(other) != wanted);
-        match interim_name(container) {
+        let wanted = self.project.container_name(service, replica_number(container).max(1));
+        let is_free = self
+            .existing
+            .containers
+            .iter()
+            .all(|other| container_name_of(other) != wanted);
+        match parse_temporary_name(container) {
             Some((_, name)) if name == wanted && is_free => name,
-            _ => name_of(container),
+            _ => container_name_of(container),
         }
     }
 
-    fn keep(&mut self, service: &Service, container: &ContainerSummary, dependencies: &[usize]) {
+    fn keep_existing_container(&mut self, service: &Service, container: &ContainerSummary, dependencies: &[usize]) {
         let name = self.final_name(service, container).to_owned();
         let subject = format!("Container {name}");
         let mut after = dependencies.to_vec();
-        if name != name_of(container) {
+        if name != container_name_of(container) {
             let call = Call::Rename {
                 from: container.id.clone(),
                 to: name.clone(),
@@ -162,18 +169,18 @@ impl UpPlanner<'_> {
 
     /// Recreates a container. The old one is removed only after the new one has been created.
     fn recreate(&mut self, service: &Service, old: &ContainerSummary, dependencies: &[usize]) {
-        let number = number_of(old).max(1);
+        let number = replica_number(old).max(1);
         let name = self.project.container_name(service, number);
         let short = old.id.get(..SHORT_ID_LEN).unwrap_or(&old.id);
         let interim = format!("{short}_{name}");
         let mut request = self.request(service, number);
         if !self.options.new_volumes {
             reuse_anonymous_volumes(&mut request, old, &self.inherited_volumes(service));
-            if is_unknown(old) {
+            if has_unknown_state(old) {
                 self.on_unresponsive_host = Some(name.clone());
             }
         }
-        let discarded = self.discard_successor(old);
+        let discarded = self.remove_leftover_replacement(old);
         let create = self.plan.steps.len();
         let created = self.add_create_steps(service, &name, &interim, request);
         self.plan.steps[create].after.extend(discarded);
@@ -194,7 +201,7 @@ impl UpPlanner<'_> {
             if let ContainerRef::Service(other) = other {
                 let mounts = self
                     .existing
-                    .of_service(other)
+                    .service_containers(other)
                     .into_iter()
                     .flat_map(|owner| &owner.mounts);
                 names.extend(mounts.map(|mount| mount.name.as_str()));
@@ -209,13 +216,13 @@ impl UpPlanner<'_> {
             .request(service, number, image, &|other| match self.names.get(other) {
                 Some(names) => names.clone(),
                 None => {
-                    let existing = self.existing.of_service(other);
+                    let existing = self.existing.service_containers(other);
                     let names: Vec<String> = existing
                         .into_iter()
-                        .map(|container| name_of(container).to_owned())
+                        .map(|container| container_name_of(container).to_owned())
                         .collect();
                     if names.is_empty() {
-                        self.project.names_of(other)
+                        self.project.planned_container_names(other)
                     } else {
                         names
                     }
@@ -274,8 +281,8 @@ impl UpPlanner<'_> {
 }
 
 /// Whether the `up` that created a replacement container may have been interrupted before uploading its files.
-fn may_lack_files(service: &Service, container: &ContainerSummary) -> bool {
-    !service.uploads.is_empty() && container.state == "created" && interim_name(container).is_some()
+fn may_be_missing_uploads(service: &Service, container: &ContainerSummary) -> bool {
+    !service.uploads.is_empty() && container.state == "created" && parse_temporary_name(container).is_some()
 }
 
 /// Carries anonymous volumes over to the new container, so that their data is not lost.

@@ -24,43 +24,44 @@ pub struct ExistingResources {
 
 /// The service of a container.
 #[must_use]
-pub fn service_of(container: &ContainerSummary) -> &str {
-    container.labels.get(names::SERVICE).map_or("", String::as_str)
+pub fn service_name_of(container: &ContainerSummary) -> &str {
+    container.labels.get(names::SERVICE_LABEL).map_or("", String::as_str)
 }
 
 /// A container's replica number.
 #[must_use]
-pub fn number_of(container: &ContainerSummary) -> u32 {
+pub fn replica_number(container: &ContainerSummary) -> u32 {
     container
         .labels
-        .get(names::NUMBER)
+        .get(names::CONTAINER_NUMBER_LABEL)
         .and_then(|text| text.parse().ok())
         .unwrap_or_default()
 }
 
 /// A container's name without the API's leading slash.
-pub(crate) fn name_of(container: &ContainerSummary) -> &str {
+pub(crate) fn container_name_of(container: &ContainerSummary) -> &str {
     let own = container.names.iter().find(|name| name.matches('/').count() == 1);
     own.or(container.names.first())
         .map_or(container.id.as_str(), |name| name.trim_start_matches('/'))
 }
 
 /// Parses a replacement container's temporary name into its predecessor's short ID and its final name.
-pub(crate) fn interim_name(container: &ContainerSummary) -> Option<(&str, &str)> {
+pub(crate) fn parse_temporary_name(container: &ContainerSummary) -> Option<(&str, &str)> {
     let is_id = |text: &str| text.len() == SHORT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     // docker-compose instead renames the old container, prefixing its own ID.
-    name_of(container)
+    container_name_of(container)
         .split_once('_')
         .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
 }
 
 /// Whether `up` created `new` to replace `old` and was interrupted before removing `old`.
-fn is_successor(new: &ContainerSummary, old: &ContainerSummary) -> bool {
-    (new.state == "created" || is_unknown(new)) && interim_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
+fn is_replacement_for(new: &ContainerSummary, old: &ContainerSummary) -> bool {
+    (new.state == "created" || has_unknown_state(new))
+        && parse_temporary_name(new).is_some_and(|(id, _)| old.id.starts_with(id))
 }
 
 pub(crate) fn is_one_off(container: &ContainerSummary) -> bool {
-    let label = container.labels.get(names::ONE_OFF);
+    let label = container.labels.get(names::ONE_OFF_LABEL);
     label.is_some_and(|text| text.eq_ignore_ascii_case("true"))
 }
 
@@ -70,7 +71,7 @@ pub(crate) fn is_running(container: &ContainerSummary) -> bool {
 
 /// Whether a container's state is unknown because its cluster host does not respond.
 #[must_use]
-pub fn is_unknown(container: &ContainerSummary) -> bool {
+pub fn has_unknown_state(container: &ContainerSummary) -> bool {
     container.state == "unknown"
 }
 
@@ -82,30 +83,30 @@ impl ExistingResources {
             .iter()
             .filter(|container| !is_one_off(container))
             .find_map(|container| {
-                let host = container.labels.get(names::HOST)?.as_str();
-                let name = name_of(container);
+                let host = container.labels.get(names::HOST_LABEL)?.as_str();
+                let name = container_name_of(container);
                 let name = name.strip_suffix(&format!(".{host}")).unwrap_or(name);
                 let other = hosts.insert(name, host).filter(|other| *other != host)?;
                 Some([other, host])
             })
     }
 
-    pub(crate) fn successor_of(&self, old: &ContainerSummary) -> Option<&ContainerSummary> {
-        self.containers.iter().find(|new| is_successor(new, old))
+    pub(crate) fn find_replacement(&self, old: &ContainerSummary) -> Option<&ContainerSummary> {
+        self.containers.iter().find(|new| is_replacement_for(new, old))
     }
 
     /// Whether a replacement container must not start because its predecessor still exists.
-    pub(crate) fn is_abandoned(&self, new: &ContainerSummary) -> bool {
-        self.containers.iter().any(|old| is_successor(new, old))
+    pub(crate) fn is_leftover_replacement(&self, new: &ContainerSummary) -> bool {
+        self.containers.iter().any(|old| is_replacement_for(new, old))
     }
 
     /// A service's containers sorted by replica number, excluding one-off and abandoned ones.
-    pub(crate) fn of_service(&self, service: &str) -> Vec<&ContainerSummary> {
+    pub(crate) fn service_containers(&self, service: &str) -> Vec<&ContainerSummary> {
         let own = |container: &&ContainerSummary| {
-            service_of(container) == service && !is_one_off(container) && !self.is_abandoned(container)
+            service_name_of(container) == service && !is_one_off(container) && !self.is_leftover_replacement(container)
         };
         let mut all: Vec<&ContainerSummary> = self.containers.iter().filter(own).collect();
-        all.sort_by_key(|container| number_of(container));
+        all.sort_by_key(|container| replica_number(container));
         all
     }
 

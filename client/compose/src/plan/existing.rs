@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
-use super::engine_state::{is_one_off, is_running, is_unknown, name_of, service_of};
+use super::engine_state::{container_name_of, has_unknown_state, is_one_off, is_running, service_name_of};
 use super::{Call, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
@@ -56,10 +56,12 @@ pub struct DownOptions {
 pub(super) fn dependencies(state: &ExistingResources, project: Option<&Project>) -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for container in &state.containers {
-        let label = ExistingResources::label(container, names::DEPENDS_ON);
+        let label = ExistingResources::label(container, names::DEPENDS_ON_LABEL);
         let needed = label.split(',').filter_map(|part| part.split(':').next());
         let needed = needed.filter(|name| !name.is_empty()).map(ToOwned::to_owned);
-        all.entry(service_of(container).to_owned()).or_default().extend(needed);
+        all.entry(service_name_of(container).to_owned())
+            .or_default()
+            .extend(needed);
     }
     for service in project.into_iter().flat_map(|project| project.services.values()) {
         let needed = service.depends_on.keys().cloned();
@@ -69,7 +71,7 @@ pub(super) fn dependencies(state: &ExistingResources, project: Option<&Project>)
 }
 
 /// Sorts services topologically, dependencies first. Services in a cycle come last.
-fn ordered(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+fn sort_by_dependencies(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut left = services;
     let mut all = Vec::new();
     while !left.is_empty() {
@@ -93,7 +95,7 @@ fn ordered(services: BTreeSet<String>, dependencies: &BTreeMap<String, BTreeSet<
 impl Plan {
     /// Plans an action for the containers of the given services, or of all if none is given.
     #[must_use]
-    pub fn on_existing(
+    pub fn for_existing_containers(
         state: &ExistingResources,
         project: Option<&Project>,
         services: &[String],
@@ -101,10 +103,10 @@ impl Plan {
     ) -> Self {
         let dependencies = dependencies(state, project);
         let is_selected = |container: &&ContainerSummary| {
-            let named = services.is_empty() || services.iter().any(|name| name == service_of(container));
+            let named = services.is_empty() || services.iter().any(|name| name == service_name_of(container));
             let starts = matches!(action, ContainerAction::Start | ContainerAction::Restart);
             named
-                && !(starts && state.is_abandoned(container))
+                && !(starts && state.is_leftover_replacement(container))
                 && (!is_one_off(container) || matches!(action, ContainerAction::Kill | ContainerAction::Remove { .. }))
         };
         let containers: Vec<&ContainerSummary> = state.containers.iter().filter(is_selected).collect();
@@ -123,9 +125,9 @@ impl Plan {
         let forward = matches!(action, ContainerAction::Start | ContainerAction::Restart);
         let services = containers
             .iter()
-            .map(|container| service_of(container).to_owned())
+            .map(|container| service_name_of(container).to_owned())
             .collect();
-        let mut order = ordered(services, dependencies);
+        let mut order = sort_by_dependencies(services, dependencies);
         if !forward {
             order.reverse();
         }
@@ -145,7 +147,10 @@ impl Plan {
             let before = done.iter().filter(|(other, _)| is_before(other));
             let before: Vec<usize> = before.flat_map(|(_, steps)| steps.iter().copied()).collect();
             let mut steps = Vec::new();
-            for container in containers.iter().filter(|container| service_of(container) == service) {
+            for container in containers
+                .iter()
+                .filter(|container| service_name_of(container) == service)
+            {
                 let (first, end) = self.add_container_steps(container, before.clone(), action);
                 steps.extend(first);
                 last.extend(end);
@@ -162,10 +167,10 @@ impl Plan {
         before: Vec<usize>,
         action: ContainerAction,
     ) -> (Option<usize>, Option<usize>) {
-        let name = name_of(container).to_owned();
+        let name = container_name_of(container).to_owned();
         let subject = format!("Container {name}");
         let running = is_running(container);
-        let may_run = running || is_unknown(container);
+        let may_run = running || has_unknown_state(container);
         let id = container.id.clone();
         let step = match action {
             ContainerAction::Start if !running => self.add(subject, Call::Start(id), before),
@@ -197,7 +202,7 @@ impl Plan {
         };
         let named = &options.services;
         let is_selected = |container: &&ContainerSummary| {
-            let service = service_of(container);
+            let service = service_name_of(container);
             let known = options.remove_orphans || is_known(service) || is_one_off(container);
             known && (named.is_empty() || named.iter().any(|name| name == service))
         };
@@ -212,14 +217,14 @@ impl Plan {
             return plan;
         }
         if !left.is_empty() {
-            let names: Vec<&str> = left.into_iter().map(name_of).collect();
+            let names: Vec<&str> = left.into_iter().map(container_name_of).collect();
             plan.warnings.push(format!(
                 "these containers belong to services that no file defines: {}; --remove-orphans removes them",
                 names.join(", ")
             ));
         }
         plan.remove_networks_and_volumes(state, name, options, &removed);
-        plan.images((state, &selected), project, options, &removed);
+        plan.remove_images((state, &selected), project, options, &removed);
         plan
     }
 
@@ -231,7 +236,8 @@ impl Plan {
         removed: &[usize],
     ) {
         let networks = state.networks.iter();
-        for network in networks.filter(|network| network.labels.get(names::PROJECT).is_some_and(|of| of == name)) {
+        for network in networks.filter(|network| network.labels.get(names::PROJECT_LABEL).is_some_and(|of| of == name))
+        {
             let call = Call::RemoveNetwork(network.id.clone());
             self.add(format!("Network {}", network.name), call, removed.to_vec());
         }
@@ -239,7 +245,7 @@ impl Plan {
         for volume in volumes {
             let labels = volume.labels.as_ref();
             if labels
-                .and_then(|labels| labels.get(names::PROJECT))
+                .and_then(|labels| labels.get(names::PROJECT_LABEL))
                 .is_some_and(|of| of == name)
             {
                 let call = Call::RemoveVolume(volume.name.clone());
@@ -248,7 +254,7 @@ impl Plan {
         }
     }
 
-    fn images(
+    fn remove_images(
         &mut self,
         (state, containers): (&ExistingResources, &[&ContainerSummary]),
         project: Option<&Project>,

@@ -6,14 +6,14 @@ use berth_wire::docker::{CreateRequest, RestartPolicy, Words};
 use berth_wire::ports::Ports;
 
 use super::ExistingResources;
-use super::engine_state::name_of;
+use super::engine_state::container_name_of;
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
 
 /// Options for a one-off container, which override the service's configuration.
 #[derive(Debug, Clone, Default)]
-pub struct OneOff {
+pub struct OneOffOptions {
     /// The service name.
     pub service: String,
     /// A unique alphanumeric suffix for the container.
@@ -57,19 +57,23 @@ impl Project {
     ///
     /// # Errors
     /// Fails on an unknown service or an invalid port.
-    pub fn one_off(&self, state: &ExistingResources, options: OneOff) -> Result<(String, CreateRequest)> {
+    pub fn one_off(&self, state: &ExistingResources, options: OneOffOptions) -> Result<(String, CreateRequest)> {
         self.check_names(std::slice::from_ref(&options.service))?;
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::Usage(format!("no such service: {}", options.service)));
         };
         let image = state.images.get(&service.image).map(String::as_str);
         let mut request = self.request(service, 1, image, &|other| {
-            let existing = state.of_service(other);
+            let existing = state.service_containers(other);
             let names: Vec<String> = existing
                 .into_iter()
-                .map(|container| name_of(container).to_owned())
+                .map(|container| container_name_of(container).to_owned())
                 .collect();
-            if names.is_empty() { self.names_of(other) } else { names }
+            if names.is_empty() {
+                self.planned_container_names(other)
+            } else {
+                names
+            }
         });
         let name = options.name.clone();
         let separator = self.separator;
@@ -77,8 +81,8 @@ impl Project {
             let parts = [self.name.as_str(), &service.name, "run", &options.slug];
             parts.join(separator.to_string().as_str())
         });
-        change_config(&mut request, &options);
-        change_host(&mut request, &options)?;
+        apply_config_overrides(&mut request, &options);
+        apply_host_config_overrides(&mut request, &options)?;
         if !options.aliases {
             for settings in request.networking_config.endpoints_config.values_mut().flatten() {
                 settings.aliases = None;
@@ -88,11 +92,11 @@ impl Project {
     }
 }
 
-fn change_config(request: &mut CreateRequest, options: &OneOff) {
+fn apply_config_overrides(request: &mut CreateRequest, options: &OneOffOptions) {
     let config = &mut request.config;
     config.labels.extend(options.labels.clone());
-    config.labels.insert(names::ONE_OFF.to_owned(), "True".to_owned());
-    config.labels.insert(names::SLUG.to_owned(), options.slug.clone());
+    config.labels.insert(names::ONE_OFF_LABEL.to_owned(), "True".to_owned());
+    config.labels.insert(names::SLUG_LABEL.to_owned(), options.slug.clone());
     if !options.command.is_empty() {
         config.cmd = Some(Words(options.command.clone()));
     }
@@ -121,7 +125,7 @@ fn change_config(request: &mut CreateRequest, options: &OneOff) {
     config.healthcheck = None;
 }
 
-fn change_host(request: &mut CreateRequest, options: &OneOff) -> Result<()> {
+fn apply_host_config_overrides(request: &mut CreateRequest, options: &OneOffOptions) -> Result<()> {
     let host = &mut request.host_config;
     host.restart_policy = RestartPolicy::default();
     host.auto_remove = options.remove;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::docker::ContainerSummary;
 
-use super::engine_state::{is_one_off, is_running, name_of, service_of};
+use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
 use super::existing::dependencies;
 use super::{Call, ContainerAction, ExistingResources, Plan};
 use crate::error::{ComposeError, Result};
@@ -81,15 +81,15 @@ impl Project {
                 self.name
             )));
         }
-        let scaled = self.scaled(&options.scale)?;
+        let scaled = self.with_replica_counts(&options.scale)?;
         let selected = scaled.with_dependencies(&options.services, options.no_deps)?;
         let mut planner = UpPlanner::new(&scaled, existing, options);
-        planner.networks(&selected)?;
-        planner.volumes(&selected)?;
-        planner.orphans();
+        planner.plan_networks(&selected)?;
+        planner.plan_volumes(&selected)?;
+        planner.handle_orphans();
         for name in scaled.dependency_order(&selected)? {
             if let Some(service) = scaled.services.get(&name) {
-                planner.service(service);
+                planner.plan_service(service);
             }
         }
         if let Some(name) = &planner.on_unresponsive_host {
@@ -100,7 +100,7 @@ impl Project {
         }
         if options.wait {
             for name in &selected {
-                planner.wait_for(name, Condition::Started);
+                planner.add_wait_steps(name, Condition::Started);
             }
         }
         Ok(planner.plan)
@@ -114,12 +114,12 @@ impl Project {
         let options = UpOptions::default();
         let mut planner = UpPlanner::new(self, existing, &options);
         let selected = BTreeSet::from([service.to_owned()]);
-        planner.networks(&selected)?;
-        planner.volumes(&selected)?;
+        planner.plan_networks(&selected)?;
+        planner.plan_volumes(&selected)?;
         Ok(planner.plan)
     }
 
-    fn scaled(&self, scale: &BTreeMap<String, u32>) -> Result<Self> {
+    fn with_replica_counts(&self, scale: &BTreeMap<String, u32>) -> Result<Self> {
         let mut scaled = self.clone();
         for (name, number) in scale {
             let Some(service) = scaled.services.get_mut(name) else {
@@ -155,7 +155,7 @@ impl<'a> UpPlanner<'a> {
 }
 
 impl UpPlanner<'_> {
-    fn networks(&mut self, selected: &BTreeSet<String>) -> Result<()> {
+    fn plan_networks(&mut self, selected: &BTreeSet<String>) -> Result<()> {
         let services = selected.iter().filter_map(|name| self.project.services.get(name));
         let used: BTreeSet<&String> = services
             .flat_map(|service| service.networks.iter().map(|(key, _)| key))
@@ -181,7 +181,7 @@ impl UpPlanner<'_> {
         Ok(())
     }
 
-    fn volumes(&mut self, selected: &BTreeSet<String>) -> Result<()> {
+    fn plan_volumes(&mut self, selected: &BTreeSet<String>) -> Result<()> {
         let services = selected.iter().filter_map(|name| self.project.services.get(name));
         let used: BTreeSet<&String> = services.flat_map(|service| &service.volumes).collect();
         for key in used {
@@ -210,12 +210,12 @@ impl UpPlanner<'_> {
     }
 
     /// Removes or warns about orphans: containers of services not in the Compose files.
-    fn orphans(&mut self) {
+    fn handle_orphans(&mut self) {
         let is_known =
             |name: &str| self.project.services.contains_key(name) || self.project.disabled_services.contains(name);
         let all = self.existing.containers.iter();
         let orphans: Vec<&ContainerSummary> = all
-            .filter(|container| !is_one_off(container) && !is_known(service_of(container)))
+            .filter(|container| !is_one_off(container) && !is_known(service_name_of(container)))
             .collect();
         if self.options.remove_orphans {
             let action = ContainerAction::Remove {
@@ -225,7 +225,7 @@ impl UpPlanner<'_> {
             self.plan
                 .add_ordered_steps(&orphans, &dependencies(self.existing, None), action);
         } else if !orphans.is_empty() {
-            let names: Vec<&str> = orphans.into_iter().map(name_of).collect();
+            let names: Vec<&str> = orphans.into_iter().map(container_name_of).collect();
             self.plan.warnings.push(format!(
                 "these containers belong to services that no file defines: {}; --remove-orphans removes them",
                 names.join(", ")
@@ -235,7 +235,7 @@ impl UpPlanner<'_> {
 
     /// Adds steps to stop and remove a container. Returns the last step's index.
     pub(super) fn remove(&mut self, container: &ContainerSummary, volumes: bool, after: Vec<usize>) -> usize {
-        let subject = format!("Container {}", name_of(container));
+        let subject = format!("Container {}", container_name_of(container));
         let mut after = after;
         if is_running(container) {
             after = vec![self.plan.add(subject.as_str(), Call::Stop(container.id.clone()), after)];
@@ -248,7 +248,7 @@ impl UpPlanner<'_> {
     }
 
     /// Whether a service's containers must be recreated even if unchanged.
-    pub(super) fn is_forced(&self, service: &Service) -> bool {
+    pub(super) fn is_recreate_forced(&self, service: &Service) -> bool {
         let named = &self.options.services;
         let is_selected = self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
         self.options.recreate == Recreate::Always && is_selected
@@ -263,7 +263,7 @@ impl UpPlanner<'_> {
             }
             let steps = match dependency.condition {
                 Condition::Started => self.started.get(name).cloned().unwrap_or_default(),
-                Condition::Healthy | Condition::Completed => self.wait_for(name, dependency.condition),
+                Condition::Healthy | Condition::Completed => self.add_wait_steps(name, dependency.condition),
             };
             if !dependency.required {
                 for step in &steps {
@@ -278,7 +278,7 @@ impl UpPlanner<'_> {
     }
 
     /// Adds steps that wait for a service's containers, once per service and condition.
-    fn wait_for(&mut self, name: &str, condition: Condition) -> Vec<usize> {
+    fn add_wait_steps(&mut self, name: &str, condition: Condition) -> Vec<usize> {
         let key = (name.to_owned(), condition.name());
         if let Some(steps) = self.awaited.get(&key) {
             return steps.clone();
@@ -303,7 +303,8 @@ impl UpPlanner<'_> {
     pub(super) fn has_changed(&self, service: &Service, container: &ContainerSummary, hash: &str) -> bool {
         let label = |name| ExistingResources::label(container, name);
         let image = self.existing.images.get(&service.image);
-        let image_changed = image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE));
-        label(names::HASH) != hash || image_changed
+        let image_changed =
+            image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE_LABEL));
+        label(names::CONFIG_HASH_LABEL) != hash || image_changed
     }
 }

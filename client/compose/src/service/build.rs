@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::context::Context;
-use crate::definitions::Content;
+use crate::definitions::ConfigOrSecretSource;
 use crate::error::Result;
 use crate::fields::Fields;
 use crate::tree::Node;
@@ -75,7 +75,7 @@ const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
 
 impl Build {
     pub(super) fn read(service: &mut Fields<'_>, context: &Context<'_>) -> Result<Option<Self>> {
-        let Some(mut fields) = service.mapping("build")? else {
+        let Some(mut fields) = service.take_mapping("build")? else {
             return Ok(None);
         };
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
@@ -83,35 +83,35 @@ impl Build {
         for cache in ["cache_from", "cache_to", "provenance"] {
             fields.take(cache);
         }
-        let platforms = fields.strings("platforms")?;
+        let platforms = fields.take_strings("platforms")?;
         if platforms.len() > 1 {
             return Err(fields
                 .location
                 .error(format!("{}: not supported: several platforms at once", fields.path)));
         }
         let lookup = |name: &str| context.file_vars.get(context.environment, name);
-        let arguments = fields.pairs("args")?.into_iter();
+        let arguments = fields.take_nullable_string_map("args")?.into_iter();
         let build = Self {
             context: fields
-                .text("context")?
+                .take_string("context")?
                 .unwrap_or_else(|| context.directory.to_string_lossy().into_owned()),
-            dockerfile: fields.text("dockerfile")?,
-            inline: fields.text("dockerfile_inline")?,
+            dockerfile: fields.take_string("dockerfile")?,
+            inline: fields.take_string("dockerfile_inline")?,
             // A build argument without a value takes it from the environment.
             arguments: arguments
                 .filter_map(|(name, value)| Some((value.or_else(|| lookup(&name))?, name)))
                 .map(|(value, name)| (name, value))
                 .collect(),
-            labels: fields.string_map("labels")?,
-            target: fields.text("target")?,
-            network: fields.text("network")?,
-            hosts: fields.strings("extra_hosts")?,
-            tags: fields.strings("tags")?,
-            no_cache: fields.flag("no_cache")?,
-            pull: fields.flag("pull")?,
+            labels: fields.take_string_map("labels")?,
+            target: fields.take_string("target")?,
+            network: fields.take_string("network")?,
+            hosts: fields.take_strings("extra_hosts")?,
+            tags: fields.take_strings("tags")?,
+            no_cache: fields.take_bool_or_false("no_cache")?,
+            pull: fields.take_bool_or_false("pull")?,
             platform: platforms.into_iter().next(),
             secrets: secrets(&mut fields, context)?,
-            contexts: fields.string_map("additional_contexts")?,
+            contexts: fields.take_string_map("additional_contexts")?,
         };
         let of_services = build
             .contexts
@@ -137,9 +137,9 @@ fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSe
             .unwrap_or_default();
         let id = item.get("target").and_then(Node::as_text).unwrap_or(source);
         let text = match context.secrets.get(source) {
-            Some(Content::File(file)) => BuildSecretSource::File(file.clone()),
-            Some(Content::Text(text)) => BuildSecretSource::Here(text.clone()),
-            Some(Content::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),
+            Some(ConfigOrSecretSource::File(file)) => BuildSecretSource::File(file.clone()),
+            Some(ConfigOrSecretSource::Text(text)) => BuildSecretSource::Here(text.clone()),
+            Some(ConfigOrSecretSource::Missing(why)) => return Err(item.error(format!("{path}: {source:?}: {why}"))),
             None => {
                 let message = format!("{path}: there is no {source:?} in the top-level secrets");
                 return Err(item.error(message));
@@ -150,5 +150,5 @@ fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSe
             text,
         })
     };
-    fields.list("secrets")?.into_iter().map(secret).collect()
+    fields.take_list("secrets")?.into_iter().map(secret).collect()
 }

@@ -61,16 +61,16 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependenc
     let dependency = |(name, mut fields): (String, Fields<'_>)| {
         let dependency = Dependency {
             condition: fields
-                .parsed("condition", Condition::parse)?
+                .take_parsed("condition", Condition::parse)?
                 .unwrap_or(Condition::Started),
-            restart: fields.flag("restart")?,
-            required: fields.boolean("required")?.unwrap_or(true),
+            restart: fields.take_bool_or_false("restart")?,
+            required: fields.take_bool("required")?.unwrap_or(true),
         };
         fields.finish();
         Ok((name, dependency))
     };
     fields
-        .named_mappings("depends_on")?
+        .take_named_mappings("depends_on")?
         .into_iter()
         .map(dependency)
         .collect()
@@ -109,9 +109,14 @@ impl SharedResources {
         ];
         for ((key, mode), namespace) in modes.into_iter().zip(&mut shares.namespaces) {
             let location = fields.location.clone();
-            let text = fields.text(key)?.unwrap_or_default();
+            let text = fields.take_string(key)?.unwrap_or_default();
             *namespace = match text.split_once(':') {
-                Some(("service", name)) => Some(service(name, &format!("{}.{key}", fields.path), &location, context)?),
+                Some(("service", name)) => Some(resolve_service_ref(
+                    name,
+                    &format!("{}.{key}", fields.path),
+                    &location,
+                    context,
+                )?),
                 // Legacy files also use `container:` for service names.
                 Some(("container", name)) if context.services.contains(name) => {
                     Some(ContainerRef::Service(name.to_owned()))
@@ -126,8 +131,8 @@ impl SharedResources {
                 "container".clone_into(mode);
             }
         }
-        shares.volumes(fields, context)?;
-        shares.links(fields, context)?;
+        shares.parse_volumes_from(fields, context)?;
+        shares.parse_links(fields, context)?;
         let references = shares.namespaces.iter().flatten();
         let references = references.chain(shares.volumes.iter().chain(&shares.links).map(|(other, _)| other));
         for other in references {
@@ -139,9 +144,9 @@ impl SharedResources {
     }
 
     /// Parses `volumes_from`: `SERVICE[:ro]` or `container:NAME[:ro]`.
-    fn volumes(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+    fn parse_volumes_from(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
         let path = format!("{}.volumes_from", fields.path);
-        for (text, location) in fields.items("volumes_from")? {
+        for (text, location) in fields.take_located_strings("volumes_from")? {
             let (other, rest) = match text.strip_prefix("container:") {
                 Some(rest) => {
                     let (name, mode) = rest.split_once(':').unwrap_or((rest, "rw"));
@@ -149,7 +154,7 @@ impl SharedResources {
                 }
                 None => {
                     let (name, mode) = text.split_once(':').unwrap_or((&text, "rw"));
-                    (service(name, &path, &location, context)?, mode)
+                    (resolve_service_ref(name, &path, &location, context)?, mode)
                 }
             };
             self.volumes.push((other, rest.to_owned()));
@@ -158,14 +163,14 @@ impl SharedResources {
     }
 
     /// Parses `links` (`SERVICE[:ALIAS]`) and `external_links`.
-    fn links(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+    fn parse_links(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
         let path = format!("{}.links", fields.path);
-        for (text, location) in fields.items("links")? {
+        for (text, location) in fields.take_located_strings("links")? {
             let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
             self.links
-                .push((service(name, &path, &location, context)?, alias.to_owned()));
+                .push((resolve_service_ref(name, &path, &location, context)?, alias.to_owned()));
         }
-        for text in fields.strings("external_links")? {
+        for text in fields.take_strings("external_links")? {
             let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
             self.links
                 .push((ContainerRef::Container(name.to_owned()), alias.to_owned()));
@@ -174,7 +179,12 @@ impl SharedResources {
     }
 }
 
-fn service(name: &str, path: &str, location: &SourceLocation, context: &Context<'_>) -> Result<ContainerRef> {
+fn resolve_service_ref(
+    name: &str,
+    path: &str,
+    location: &SourceLocation,
+    context: &Context<'_>,
+) -> Result<ContainerRef> {
     if context.services.contains(name) {
         Ok(ContainerRef::Service(name.to_owned()))
     } else {

@@ -13,13 +13,13 @@ use crate::tree::{Node, Value};
 
 pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<HostConfig> {
     let some = |list: Vec<String>| (!list.is_empty()).then_some(list);
-    let isolation = fields.text("isolation")?.unwrap_or_default();
-    let logging = match fields.mapping("logging")? {
+    let isolation = fields.take_string("isolation")?.unwrap_or_default();
+    let logging = match fields.take_mapping("logging")? {
         None => LogConfig::default(),
         Some(mut logging) => {
             let log = LogConfig {
-                driver: logging.text("driver")?.unwrap_or_default(),
-                config: logging.string_map("options")?,
+                driver: logging.take_string("driver")?.unwrap_or_default(),
+                config: logging.take_string_map("options")?,
             };
             logging.finish();
             log
@@ -28,28 +28,28 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Hos
     Ok(HostConfig {
         log_config: logging,
         isolation,
-        cap_add: some(fields.strings("cap_add")?).map(Words),
-        cap_drop: some(fields.strings("cap_drop")?).map(Words),
-        cgroup_parent: fields.text("cgroup_parent")?.unwrap_or_default(),
-        cgroupns_mode: fields.text("cgroup")?.unwrap_or_default(),
+        cap_add: some(fields.take_strings("cap_add")?).map(Words),
+        cap_drop: some(fields.take_strings("cap_drop")?).map(Words),
+        cgroup_parent: fields.take_string("cgroup_parent")?.unwrap_or_default(),
+        cgroupns_mode: fields.take_string("cgroup")?.unwrap_or_default(),
         devices: devices(fields)?,
-        device_cgroup_rules: some(fields.strings("device_cgroup_rules")?),
-        dns: some(fields.strings("dns")?),
-        dns_options: some(fields.strings("dns_opt")?),
-        dns_search: some(fields.strings("dns_search")?),
-        extra_hosts: some(fields.strings("extra_hosts")?),
-        group_add: some(fields.strings("group_add")?),
-        init: fields.boolean("init")?,
-        privileged: fields.flag("privileged")?,
-        readonly_rootfs: fields.flag("read_only")?,
-        runtime: fields.text("runtime")?.unwrap_or_default(),
-        security_opt: some(security(fields, context)?),
-        sysctls: fields.string_map("sysctls")?,
-        annotations: fields.string_map("annotations")?,
+        device_cgroup_rules: some(fields.take_strings("device_cgroup_rules")?),
+        dns: some(fields.take_strings("dns")?),
+        dns_options: some(fields.take_strings("dns_opt")?),
+        dns_search: some(fields.take_strings("dns_search")?),
+        extra_hosts: some(fields.take_strings("extra_hosts")?),
+        group_add: some(fields.take_strings("group_add")?),
+        init: fields.take_bool("init")?,
+        privileged: fields.take_bool_or_false("privileged")?,
+        readonly_rootfs: fields.take_bool_or_false("read_only")?,
+        runtime: fields.take_string("runtime")?.unwrap_or_default(),
+        security_opt: some(parse_security_options(fields, context)?),
+        sysctls: fields.take_string_map("sysctls")?,
+        annotations: fields.take_string_map("annotations")?,
         tmpfs: tmpfs(fields)?,
-        userns_mode: fields.text("userns_mode")?.unwrap_or_default(),
-        uts_mode: fields.text("uts")?.unwrap_or_default(),
-        volume_driver: fields.text("volume_driver")?.unwrap_or_default(),
+        userns_mode: fields.take_string("userns_mode")?.unwrap_or_default(),
+        uts_mode: fields.take_string("uts")?.unwrap_or_default(),
+        volume_driver: fields.take_string("volume_driver")?.unwrap_or_default(),
         ..HostConfig::default()
     })
 }
@@ -59,14 +59,14 @@ fn tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text, String::new()),
     };
-    Ok(fields.strings("tmpfs")?.into_iter().map(pair).collect())
+    Ok(fields.take_strings("tmpfs")?.into_iter().map(pair).collect())
 }
 
 /// Parses `devices`: `HOST[:CONTAINER[:PERMISSIONS]]` or the long syntax.
 fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
     let path = format!("{}.devices", fields.path);
     let mut all = Vec::new();
-    for item in fields.list("devices")? {
+    for item in fields.take_list("devices")? {
         let device = match item.as_text() {
             Some(text) => {
                 let mut parts = text.split(':');
@@ -79,11 +79,11 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
             }
             None => {
                 let mut device = fields.nested(item, &path)?;
-                let host = device.text("source")?.unwrap_or_default();
+                let host = device.take_string("source")?.unwrap_or_default();
                 let mapping = DeviceMapping {
-                    path_in_container: device.text("target")?.unwrap_or_else(|| host.clone()),
+                    path_in_container: device.take_string("target")?.unwrap_or_else(|| host.clone()),
                     path_on_host: host,
-                    cgroup_permissions: device.text("permissions")?.unwrap_or_else(|| "rwm".to_owned()),
+                    cgroup_permissions: device.take_string("permissions")?.unwrap_or_else(|| "rwm".to_owned()),
                 };
                 device.finish();
                 mapping
@@ -95,7 +95,7 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
 }
 
 /// Parses `security_opt`. A seccomp profile is sent inline, because the engine may not see the client's files.
-fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
+fn parse_security_options(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
     let path = format!("{}.security_opt", fields.path);
     let option = |(text, location): (String, SourceLocation)| {
         let (name, value) = match text.split_once('=').or_else(|| text.split_once(':')) {
@@ -112,17 +112,21 @@ fn security(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String
             serde_json::from_str(&profile).map_err(|error| profile_error(error.to_string()))?;
         Ok(format!("seccomp={profile}"))
     };
-    fields.items("security_opt")?.into_iter().map(option).collect()
+    fields
+        .take_located_strings("security_opt")?
+        .into_iter()
+        .map(option)
+        .collect()
 }
 
 /// Parses `ports` and `expose`.
 pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
     let mut ports = Ports::default();
     let path = format!("{}.ports", fields.path);
-    for item in fields.list("ports")? {
+    for item in fields.take_list("ports")? {
         let location = item.location.clone();
         let text = match item.value {
-            Value::Map(_) => long_port(fields, item, &path)?,
+            Value::Map(_) => long_port_to_short_syntax(fields, item, &path)?,
             Value::Text { text, .. } => text,
             Value::Null | Value::List(_) => return Err(location.error(format!("{path}: expected a port"))),
         };
@@ -131,7 +135,7 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
             .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
     }
     let path = format!("{}.expose", fields.path);
-    for (text, location) in fields.items("expose")? {
+    for (text, location) in fields.take_located_strings("expose")? {
         ports
             .expose(&text)
             .map_err(|why| location.error(format!("{path}: {text:?}: {why}")))?;
@@ -149,14 +153,14 @@ pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
 }
 
 /// Converts a long-syntax port to the short syntax.
-fn long_port(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
+fn long_port_to_short_syntax(fields: &Fields<'_>, item: Node, path: &str) -> Result<String> {
     let location = item.location.clone();
     let mut port = fields.nested(item, path)?;
-    let target = port.text("target")?;
+    let target = port.take_string("target")?;
     let target = target.ok_or_else(|| location.error(format!("{path}: it needs a target")))?;
-    let published = port.text("published")?.unwrap_or_default();
-    let address = port.text("host_ip")?.unwrap_or_default();
-    let protocol = port.text("protocol")?.unwrap_or_else(|| "tcp".to_owned());
+    let published = port.take_string("published")?.unwrap_or_default();
+    let address = port.take_string("host_ip")?.unwrap_or_default();
+    let protocol = port.take_string("protocol")?.unwrap_or_else(|| "tcp".to_owned());
     // These keys make no difference on a single host.
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);

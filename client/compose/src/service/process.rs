@@ -16,21 +16,21 @@ use crate::tree::{Node, Value};
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<ContainerConfig> {
-    let grace = fields.time("stop_grace_period")?;
+    let grace = fields.take_duration_nanos("stop_grace_period")?;
     Ok(ContainerConfig {
-        hostname: fields.text("hostname")?.unwrap_or_default(),
-        domainname: fields.text("domainname")?.unwrap_or_default(),
-        user: fields.text("user")?.unwrap_or_default(),
-        working_dir: fields.text("working_dir")?.unwrap_or_default(),
-        mac_address: fields.text("mac_address")?.unwrap_or_default(),
-        tty: fields.flag("tty")?,
-        open_stdin: fields.flag("stdin_open")?,
+        hostname: fields.take_string("hostname")?.unwrap_or_default(),
+        domainname: fields.take_string("domainname")?.unwrap_or_default(),
+        user: fields.take_string("user")?.unwrap_or_default(),
+        working_dir: fields.take_string("working_dir")?.unwrap_or_default(),
+        mac_address: fields.take_string("mac_address")?.unwrap_or_default(),
+        tty: fields.take_bool_or_false("tty")?,
+        open_stdin: fields.take_bool_or_false("stdin_open")?,
         cmd: command_args(fields, "command")?,
         entrypoint: command_args(fields, "entrypoint")?,
         env: environment(fields, context)?,
         labels: labels(fields, context)?,
-        healthcheck: health(fields)?,
-        stop_signal: fields.text("stop_signal")?.unwrap_or_default(),
+        healthcheck: parse_healthcheck(fields)?,
+        stop_signal: fields.take_string("stop_signal")?.unwrap_or_default(),
         // Round the grace period up to whole seconds.
         stop_timeout: grace.map(|grace| grace.saturating_add(NANOS_PER_SECOND - 1) / NANOS_PER_SECOND),
         ..ContainerConfig::default()
@@ -63,9 +63,9 @@ fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
 /// Merges `env_file` and `environment`; the latter wins. A bare name takes its value from the caller's
 /// environment, or else unsets the image's variable.
 fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
-    let files = fields.list("env_file")?;
+    let files = fields.take_list("env_file")?;
     let project_variable = |name: &str| context.file_vars.get(context.environment, name);
-    let own = fields.pairs("environment")?.into_iter();
+    let own = fields.take_nullable_string_map("environment")?.into_iter();
     let own: BTreeMap<String, Option<String>> = own
         .map(|(name, value)| {
             let value = value.or_else(|| project_variable(&name));
@@ -100,9 +100,9 @@ fn env_file(
     let location = item.location.clone();
     let path = format!("{}.env_file", fields.path);
     let mut file = fields.nested(item, &path)?;
-    let name = file.text("path")?.unwrap_or_default();
-    let required = file.boolean("required")?.unwrap_or(true);
-    let raw = match file.text("format")?.as_deref() {
+    let name = file.take_string("path")?.unwrap_or_default();
+    let required = file.take_bool("required")?.unwrap_or(true);
+    let raw = match file.take_string("format")?.as_deref() {
         None => false,
         Some("raw") => true,
         Some(other) => return Err(location.error(format!("{path}: not supported: the format {other:?}"))),
@@ -124,13 +124,13 @@ fn env_file(
 fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<String, String>> {
     let path = format!("{}.label_file", fields.path);
     let mut all = BTreeMap::new();
-    for (name, location) in fields.items("label_file")? {
+    for (name, location) in fields.take_located_strings("label_file")? {
         let text = context.environment.read(Path::new(&name));
         let text = text.map_err(|error| location.error(format!("{path}: {name}: {error}")))?;
         dotenv::parse(&name.into(), &text, &|_| None, &mut all, context.warnings)?;
     }
     let location = fields.location_of("labels");
-    all.extend(fields.string_map("labels")?);
+    all.extend(fields.take_string_map("labels")?);
     reject_reserved_labels(&all, &location, &fields.path)?;
     Ok(all)
 }
@@ -143,11 +143,11 @@ fn reject_reserved_labels(labels: &BTreeMap<String, String>, location: &SourceLo
     }
 }
 
-fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
-    let Some(mut fields) = fields.mapping("healthcheck")? else {
+fn parse_healthcheck(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
+    let Some(mut fields) = fields.take_mapping("healthcheck")? else {
         return Ok(None);
     };
-    let disabled = fields.flag("disable")?;
+    let disabled = fields.take_bool_or_false("disable")?;
     let test = match fields.take("test") {
         _ if disabled => vec!["NONE".to_owned()],
         None => Vec::new(),
@@ -164,11 +164,11 @@ fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
     };
     let health = HealthConfig {
         test,
-        interval: fields.time("interval")?.unwrap_or_default(),
-        timeout: fields.time("timeout")?.unwrap_or_default(),
-        start_period: fields.time("start_period")?.unwrap_or_default(),
-        start_interval: fields.time("start_interval")?.unwrap_or_default(),
-        retries: fields.number("retries")?.unwrap_or_default(),
+        interval: fields.take_duration_nanos("interval")?.unwrap_or_default(),
+        timeout: fields.take_duration_nanos("timeout")?.unwrap_or_default(),
+        start_period: fields.take_duration_nanos("start_period")?.unwrap_or_default(),
+        start_interval: fields.take_duration_nanos("start_interval")?.unwrap_or_default(),
+        retries: fields.take_number("retries")?.unwrap_or_default(),
     };
     fields.finish();
     Ok(Some(health))

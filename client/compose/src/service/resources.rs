@@ -14,22 +14,22 @@ pub(super) struct DeploySettings {
 }
 
 pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
-    host.cpu_shares = fields.number("cpu_shares")?.unwrap_or_default();
-    host.cpu_period = fields.microseconds("cpu_period")?.unwrap_or_default();
-    host.cpu_quota = fields.microseconds("cpu_quota")?.unwrap_or_default();
-    host.cpuset_cpus = fields.text("cpuset")?.unwrap_or_default();
-    host.nano_cpus = fields.parsed("cpus", size::nano_cpus)?.unwrap_or_default();
-    host.memory = fields.bytes("mem_limit")?.unwrap_or_default();
-    host.memory_swap = fields.bytes("memswap_limit")?.unwrap_or_default();
-    host.memory_reservation = fields.bytes("mem_reservation")?.unwrap_or_default();
-    host.memory_swappiness = fields.number("mem_swappiness")?;
-    host.oom_kill_disable = fields.boolean("oom_kill_disable")?;
-    host.oom_score_adj = fields.number("oom_score_adj")?.unwrap_or_default();
-    host.pids_limit = fields.number("pids_limit")?;
-    host.shm_size = fields.bytes("shm_size")?.unwrap_or_default();
+    host.cpu_shares = fields.take_number("cpu_shares")?.unwrap_or_default();
+    host.cpu_period = fields.take_duration_micros("cpu_period")?.unwrap_or_default();
+    host.cpu_quota = fields.take_duration_micros("cpu_quota")?.unwrap_or_default();
+    host.cpuset_cpus = fields.take_string("cpuset")?.unwrap_or_default();
+    host.nano_cpus = fields.take_parsed("cpus", size::nano_cpus)?.unwrap_or_default();
+    host.memory = fields.take_byte_size("mem_limit")?.unwrap_or_default();
+    host.memory_swap = fields.take_byte_size("memswap_limit")?.unwrap_or_default();
+    host.memory_reservation = fields.take_byte_size("mem_reservation")?.unwrap_or_default();
+    host.memory_swappiness = fields.take_number("mem_swappiness")?;
+    host.oom_kill_disable = fields.take_bool("oom_kill_disable")?;
+    host.oom_score_adj = fields.take_number("oom_score_adj")?.unwrap_or_default();
+    host.pids_limit = fields.take_number("pids_limit")?;
+    host.shm_size = fields.take_byte_size("shm_size")?.unwrap_or_default();
     host.ulimits = Some(ulimits(fields)?).filter(|limits| !limits.is_empty());
-    if let Some(mut blkio) = fields.mapping("blkio_config")? {
-        host.blkio_weight = blkio.number("weight")?.unwrap_or_default();
+    if let Some(mut blkio) = fields.take_mapping("blkio_config")? {
+        host.blkio_weight = blkio.take_number("weight")?.unwrap_or_default();
         blkio.reject_unsupported(&[
             ("device_read_bps", "block device rate limits (device_read_bps)"),
             ("device_write_bps", "block device rate limits (device_write_bps)"),
@@ -39,29 +39,31 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
         ])?;
         blkio.finish();
     }
-    host.restart_policy = fields.parsed("restart", restart)?.unwrap_or_default();
-    match fields.mapping("deploy")? {
-        Some(deploy) => self::deploy(deploy, host),
+    host.restart_policy = fields.take_parsed("restart", parse_restart_policy)?.unwrap_or_default();
+    match fields.take_mapping("deploy")? {
+        Some(deploy) => self::parse_deploy(deploy, host),
         None => Ok(DeploySettings::default()),
     }
 }
 
-fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
-    let replicas = fields.number("replicas")?;
+fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
+    let replicas = fields.take_number("replicas")?;
     let modes = |text: &str| match text {
         "replicated" | "global" => Ok(()),
         _ => Err("not supported: Swarm jobs"),
     };
-    fields.parsed("mode", modes)?;
-    if let Some(mut resources) = fields.mapping("resources")? {
-        if let Some(mut limits) = resources.mapping("limits")? {
-            host.nano_cpus = limits.parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
-            host.memory = limits.bytes("memory")?.unwrap_or(host.memory);
-            host.pids_limit = limits.number("pids")?.or(host.pids_limit);
+    fields.take_parsed("mode", modes)?;
+    if let Some(mut resources) = fields.take_mapping("resources")? {
+        if let Some(mut limits) = resources.take_mapping("limits")? {
+            host.nano_cpus = limits.take_parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
+            host.memory = limits.take_byte_size("memory")?.unwrap_or(host.memory);
+            host.pids_limit = limits.take_number("pids")?.or(host.pids_limit);
             limits.finish();
         }
-        if let Some(mut reservations) = resources.mapping("reservations")? {
-            host.memory_reservation = reservations.bytes("memory")?.unwrap_or(host.memory_reservation);
+        if let Some(mut reservations) = resources.take_mapping("reservations")? {
+            host.memory_reservation = reservations
+                .take_byte_size("memory")?
+                .unwrap_or(host.memory_reservation);
             reservations.reject_unsupported(&[
                 ("devices", "GPUs and other devices (devices)"),
                 ("generic_resources", "Swarm resources (generic_resources)"),
@@ -71,8 +73,8 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
         }
         resources.finish();
     }
-    if let Some(mut policy) = fields.mapping("restart_policy")? {
-        let condition = policy.text("condition")?;
+    if let Some(mut policy) = fields.take_mapping("restart_policy")? {
+        let condition = policy.take_string("condition")?;
         let name = match condition.as_deref() {
             None | Some("any" | "always") => "always",
             Some("on-failure") => "on-failure",
@@ -85,7 +87,7 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
                 return Err(policy.location.error(message));
             }
         };
-        let max_attempts = policy.number("max_attempts")?.unwrap_or_default();
+        let max_attempts = policy.take_number("max_attempts")?.unwrap_or_default();
         host.restart_policy = RestartPolicy {
             name: name.to_owned(),
             maximum_retry_count: if name == "on-failure" { max_attempts } else { 0 },
@@ -100,7 +102,7 @@ fn deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeploySetting
     Ok(DeploySettings { replicas })
 }
 
-fn restart(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
+fn parse_restart_policy(text: &str) -> std::result::Result<RestartPolicy, &'static str> {
     let wrong = "it must be no, always, unless-stopped or on-failure[:N]";
     if text.is_empty() {
         return Ok(RestartPolicy::default());
@@ -137,7 +139,7 @@ fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
             });
         }
         let mut pair = fields.nested(node, &format!("{path}.{name}"))?;
-        let (soft, hard) = (pair.number("soft")?, pair.number("hard")?);
+        let (soft, hard) = (pair.take_number("soft")?, pair.take_number("hard")?);
         pair.finish();
         let soft = soft.or(hard).unwrap_or(-1);
         Ok(Ulimit {

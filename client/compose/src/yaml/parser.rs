@@ -36,7 +36,7 @@ impl YamlParser {
         let mut event = self.parser.parse()?;
         let has_added_newline = self.added_newline.is_some_and(|offset| event.end_mark.index > offset);
         if let EventData::Scalar { value, style, .. } = &mut event.data {
-            tag_workaround::restore(value);
+            tag_workaround::remove_inserted_tabs(value);
             let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
             if is_block && has_added_newline && value.ends_with('\n') {
                 value.pop();

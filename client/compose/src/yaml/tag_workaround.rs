@@ -7,7 +7,7 @@ use std::borrow::Cow;
 const TAG_TERMINATORS: [char; 5] = [',', '[', ']', '{', '}'];
 
 /// The end offsets of `!tag` tokens that are followed by `between` and a comma.
-fn commas(text: &str, between: &str) -> Vec<usize> {
+fn find_tags_before_commas(text: &str, between: &str) -> Vec<usize> {
     let tag_end = |start: usize| {
         let rest = &text[start..];
         // A verbatim tag, `!<...>`, may contain brackets.
@@ -34,7 +34,7 @@ fn commas(text: &str, between: &str) -> Vec<usize> {
 
 /// Inserts a tab before each comma that follows a tag.
 pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
-    let commas = commas(text, "");
+    let commas = find_tags_before_commas(text, "");
     if commas.is_empty() {
         return Cow::Borrowed(text);
     }
@@ -49,8 +49,8 @@ pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
 }
 
 /// Removes the inserted tabs from a scalar value.
-pub(super) fn restore(value: &mut String) {
-    for tab in commas(value, "\t").into_iter().rev() {
+pub(super) fn remove_inserted_tabs(value: &mut String) {
+    for tab in find_tags_before_commas(value, "\t").into_iter().rev() {
         value.remove(tab);
     }
 }

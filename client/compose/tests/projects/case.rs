@@ -14,7 +14,7 @@ use serde_json::Value;
 pub(crate) const PROJECT_DIR: &str = "/srv/app";
 
 /// Path of the file that holds the `compose config` output.
-const PRINTED: &str = "/srv/printed.yaml";
+const CONFIG_OUTPUT_PATH: &str = "/srv/printed.yaml";
 
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Case {
@@ -85,7 +85,7 @@ impl Case {
     }
 
     /// The builds and engine calls of `up` on an empty engine.
-    pub(crate) fn calls(&self, project: &Project) -> Result<Vec<String>, String> {
+    pub(crate) fn planned_engine_calls(&self, project: &Project) -> Result<Vec<String>, String> {
         let options = UpOptions {
             services: self.options.services.clone(),
             ..UpOptions::default()
@@ -98,14 +98,14 @@ impl Case {
             build.dockerfile = build.dockerfile.filter(|name| name != "Dockerfile");
             Some(format!("build {} {}", service.image, json(&build)))
         });
-        Ok(built.chain(calls(&plan)).collect())
+        Ok(built.chain(format_calls(&plan)).collect())
     }
 
     /// A copy of the case that loads only the `compose config` output, which already merges all its files.
-    pub(crate) fn printed(&self, text: String) -> Self {
+    pub(crate) fn with_config_output(&self, text: String) -> Self {
         let mut printed = self.clone();
-        printed.files.insert(PRINTED.into(), text);
-        printed.options.files = vec![PRINTED.into()];
+        printed.files.insert(CONFIG_OUTPUT_PATH.into(), text);
+        printed.options.files = vec![CONFIG_OUTPUT_PATH.into()];
         printed.options.profiles = vec!["*".to_owned()];
         printed
     }
@@ -153,7 +153,7 @@ fn json(document: &impl serde::Serialize) -> String {
     without_defaults(&value).unwrap_or_default().to_string()
 }
 
-fn calls(plan: &Plan) -> Vec<String> {
+fn format_calls(plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &plan.steps {
         lines.push(match &step.call {

@@ -128,7 +128,7 @@ impl Balancer {
     }
 
     /// The registered instances that are reachable from this host.
-    fn registered(&self) -> BTreeSet<BackendAddress> {
+    fn registered_backends(&self) -> BTreeSet<BackendAddress> {
         let home = self.services.local_containers();
         self.services.inspect(|services| {
             let service = services.and_then(|services| services.find(self.target.service.as_bytes()));
@@ -151,7 +151,7 @@ impl Balancer {
 
     /// Picks the instance with the fewest connections; ties go to the least recently picked.
     pub(super) fn pick(&self, tried: &BTreeSet<BackendAddress>) -> Option<ConnectionGuard> {
-        let (registered, now) = (self.registered(), Instant::now());
+        let (registered, now) = (self.registered_backends(), Instant::now());
         let mut state = self.state();
         let BalancerState {
             candidates: known,
@@ -183,7 +183,7 @@ impl Balancer {
     pub(super) async fn wait_until_deregistered(&self, lease: &ConnectionGuard) {
         let mut changes = self.changes();
         loop {
-            let registered = self.registered();
+            let registered = self.registered_backends();
             if !registered.is_empty() && !registered.contains(lease.address()) {
                 return;
             }
@@ -194,11 +194,16 @@ impl Balancer {
     }
 
     /// Open connections by instance.
-    pub(super) fn open(&self) -> Vec<(String, usize)> {
+    pub(super) fn open_connections(&self) -> Vec<(String, usize)> {
         let state = self.state();
         let candidate = state.candidates.values();
         candidate
-            .map(|candidate| (candidate.instance.address.to_string(), candidate.instance.open()))
+            .map(|candidate| {
+                (
+                    candidate.instance.address.to_string(),
+                    candidate.instance.open_connections(),
+                )
+            })
             .collect()
     }
 
@@ -223,14 +228,14 @@ impl Balancer {
 
     /// Closes connections whose drain timeout has expired. Returns the next deadline.
     fn close_drained(&self, drain: Duration) -> Option<Instant> {
-        let (registered, now) = (self.registered(), Instant::now());
+        let (registered, now) = (self.registered_backends(), Instant::now());
         let mut next: Option<Instant> = None;
         self.state().candidates.retain(|address, candidate| {
             if registered.contains(address) {
                 candidate.deregistered_at = None;
                 return true;
             }
-            if candidate.instance.open() == 0 {
+            if candidate.instance.open_connections() == 0 {
                 return false;
             }
             if registered.is_empty() {
@@ -266,12 +271,12 @@ impl Candidate {
     /// Sort key for picking an instance; the lowest wins.
     fn rank(&self, now: Instant) -> (bool, usize, u64) {
         let in_cooldown = self.failed.is_some_and(|failed| now < failed + FAILURE_COOLDOWN);
-        (in_cooldown, self.instance.open(), self.last_picked)
+        (in_cooldown, self.instance.open_connections(), self.last_picked)
     }
 }
 
 impl Instance {
-    fn open(&self) -> usize {
+    fn open_connections(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
 }

@@ -53,7 +53,7 @@ impl<'a> BackendConnector<'a> {
                         self.route.stats.connect.add(self.started.elapsed());
                         return Some((stream, lease));
                     }
-                    Err(error) => self.failed(&lease, &error),
+                    Err(error) => self.record_failure(&lease, &error),
                 }
             }
             if self.hung_up {
@@ -80,7 +80,7 @@ impl<'a> BackendConnector<'a> {
     }
 
     /// Records that an instance failed before any data was relayed.
-    pub(super) fn failed(&mut self, lease: &ConnectionGuard, error: &io::Error) {
+    pub(super) fn record_failure(&mut self, lease: &ConnectionGuard, error: &io::Error) {
         let address = lease.address();
         tracing::debug!(service = self.route.service, instance = %address, %error, "cannot connect to an instance");
         increment(&self.route.stats.failures);
@@ -90,7 +90,7 @@ impl<'a> BackendConnector<'a> {
 
     /// Records that an instance closed without sending data. Others are tried; if all do so, it is taken as
     /// normal for the service.
-    pub(super) fn hung_up(&mut self, lease: &ConnectionGuard) {
+    pub(super) fn record_hangup(&mut self, lease: &ConnectionGuard) {
         self.hung_up = true;
         self.tried.insert(lease.address().clone());
     }

@@ -57,7 +57,7 @@ async fn handle_request(mut stream: TcpStream, routes: &[Arc<Route>]) -> io::Res
     while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
     let (status, text) = match request.split(' ').collect::<Vec<_>>()[..] {
         ["GET", path, _] if path.split('?').next() == Some("/metrics") => {
-            ("200 OK", stats::page(routes.iter().map(Arc::as_ref)))
+            ("200 OK", stats::render_prometheus(routes.iter().map(Arc::as_ref)))
         }
         ["GET", ..] => ("404 Not Found", "metrics are at /metrics\n".to_owned()),
         _ => ("405 Method Not Allowed", "only GET\n".to_owned()),

@@ -79,9 +79,9 @@ impl LatencyHistogram {
 }
 
 /// A metric family with one sample per route: name, help text and accessor.
-type Family = (&'static str, &'static str, fn(&RouteStats) -> &AtomicU64);
+type CounterFamily = (&'static str, &'static str, fn(&RouteStats) -> &AtomicU64);
 
-const COUNTERS: [Family; 4] = [
+const COUNTERS: [CounterFamily; 4] = [
     (
         "berth_ambassador_connections_total",
         "Client connections, or client sessions for UDP.",
@@ -120,7 +120,7 @@ const HISTOGRAMS: [HistogramFamily; 2] = [
 ];
 
 /// Renders the metrics in Prometheus text format.
-pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> String {
+pub(super) fn render_prometheus<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> String {
     let mut page = Page::default();
     for (name, help, counter) in COUNTERS {
         page.head("counter", name, help);
@@ -155,7 +155,7 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
     let open = "berth_ambassador_open_connections";
     page.head("gauge", open, "Open connections to an instance.");
     for route in routes.clone() {
-        for (instance, count) in route.balancer.open() {
+        for (instance, count) in route.balancer.open_connections() {
             let labels = [&route.labels()[..], &[("instance", &instance)]].concat();
             page.sample(open, &labels, count);
         }
@@ -175,7 +175,7 @@ pub(super) fn page<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> Strin
 pub(super) fn log<'a>(routes: impl Iterator<Item = &'a Route>) {
     for route in routes {
         let stats = &route.stats;
-        let open: usize = route.balancer.open().iter().map(|(_, open)| open).sum();
+        let open: usize = route.balancer.open_connections().iter().map(|(_, open)| open).sum();
         tracing::info!(
             service = %route.service,
             listen = %route.listen,

@@ -51,8 +51,8 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
         prepare_stream(&service)?;
         match wait_for_first_event(&client, &service, &lease).await {
             FirstEvent::Data => break (service, lease),
-            FirstEvent::HungUp => connector.hung_up(&lease),
-            FirstEvent::Failed(error) => connector.failed(&lease, &error),
+            FirstEvent::HungUp => connector.record_hangup(&lease),
+            FirstEvent::Failed(error) => connector.record_failure(&lease, &error),
             FirstEvent::Deregistered => connector = BackendConnector::new(route),
         }
     };

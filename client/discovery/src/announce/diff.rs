@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::instances::{Instance, choose_primary, is_primary_key, primary_key_of};
 use super::key_cache::ContainerKeys;
 use super::known_keys::{KnownKeys, Write, WrittenKey};
-use super::layouts::OwnKey;
+use super::layouts::SingleWriterKey;
 
 /// The keys that should exist.
 #[derive(Debug, Default)]
@@ -48,13 +48,13 @@ impl DesiredKeys {
         all.filter(|instance| self.is_in_scope(&instance.key))
     }
 
-    fn own(&self) -> impl Iterator<Item = &OwnKey> {
+    fn single_writer_keys(&self) -> impl Iterator<Item = &SingleWriterKey> {
         let all = self.affected.iter().flat_map(|container| &container.own);
         all.filter(|own| self.is_in_scope(&own.key))
     }
 
     /// This engine's existing keys that are in scope.
-    fn ours<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
+    fn written_keys_in_scope<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
         let ours: Vec<(&String, &WrittenKey)> = match &self.scope {
             None => known.ours.iter().collect(),
             Some(scope) => scope.iter().filter_map(|key| known.ours.get_key_value(key)).collect(),
@@ -64,12 +64,14 @@ impl DesiredKeys {
 
     pub(super) fn keys(&self) -> HashSet<&str> {
         let shared = self.instances().flat_map(Instance::keys);
-        shared.chain(self.own().map(|own| own.key.as_str())).collect()
+        shared
+            .chain(self.single_writer_keys().map(|own| own.key.as_str()))
+            .collect()
     }
 
     pub(super) fn containers(&self) -> impl Iterator<Item = &str> {
         let instances = self.instances().map(|instance| instance.container.as_str());
-        instances.chain(self.own().map(|own| own.container.as_str()))
+        instances.chain(self.single_writer_keys().map(|own| own.container.as_str()))
     }
 }
 
@@ -77,7 +79,7 @@ impl DesiredKeys {
 /// can be promoted.
 pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownKeys) -> Vec<&'a str> {
     let keys = desired.keys();
-    let ours = desired.ours(known).into_iter().map(|(key, _)| key);
+    let ours = desired.written_keys_in_scope(known).into_iter().map(|(key, _)| key);
     ours.filter(|key| is_primary_key(key) && !keys.contains(key)).collect()
 }
 
@@ -95,11 +97,11 @@ pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch
     for (key, instances) in services {
         planner.sync_service(key, &instances);
     }
-    for own in desired.own() {
+    for own in desired.single_writer_keys() {
         planner.put(&own.container, &own.key, &own.value, &own.container);
     }
     let keys = desired.keys();
-    let mut stale = desired.ours(known);
+    let mut stale = desired.written_keys_in_scope(known);
     stale.retain(|(key, _)| !keys.contains(key));
     stale.sort_unstable_by_key(|(key, _)| *key);
     for (key, ours) in stale {

@@ -13,7 +13,7 @@ impl Announcer {
     /// Deletes service directories that may be empty. The store rejects the delete for one that is not.
     pub(super) async fn remove_empty_directories(&mut self) {
         // Cancel-safe: a directory leaves the set only after it has been handled.
-        while let Some(level) = self.deepest_emptied() {
+        while let Some(level) = self.deepest_emptied_directories() {
             let mut removals = JoinSet::new();
             let mut waiting = level.into_iter();
             loop {
@@ -42,7 +42,7 @@ impl Announcer {
     }
 
     /// The deepest possibly empty directories. They go first, because removing them may empty their parents.
-    fn deepest_emptied(&self) -> Option<Vec<String>> {
+    fn deepest_emptied_directories(&self) -> Option<Vec<String>> {
         let depth = |directory: &String| directory.matches('/').count();
         let deepest = self.emptied.iter().map(depth).max()?;
         let level = self.emptied.iter().filter(|directory| depth(directory) == deepest);
@@ -57,9 +57,9 @@ impl Announcer {
         };
         [
             self.prefix.as_str(),
-            layouts::SKYDNS,
-            traefik::BACKENDS,
-            traefik::FRONTENDS,
+            layouts::SKYDNS_PREFIX,
+            traefik::BACKENDS_PREFIX,
+            traefik::FRONTENDS_PREFIX,
         ]
         .iter()
         .any(|root| is_below(root))

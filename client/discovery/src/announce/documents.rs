@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
 
-use super::instances::{SHORT_ID, address};
+use super::instances::{SHORT_ID_LEN, address_to_register};
 use super::known_keys::Write;
-use super::layouts::{HostSettings, OwnKey};
+use super::layouts::{HostSettings, SingleWriterKey};
 use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 
@@ -106,16 +106,18 @@ pub struct Change {
 }
 
 /// Builds one instance document per container and service.
-pub(super) fn instance_documents(registered: &[Registration], host_settings: HostSettings<'_>) -> Vec<OwnKey> {
+pub(super) fn instance_documents(registered: &[Registration], host_settings: HostSettings<'_>) -> Vec<SingleWriterKey> {
     let documents = registered.iter().flat_map(|container| {
-        let services = services_of(container).into_iter();
-        services.filter_map(move |(service, endpoints)| document(container, service, &endpoints, host_settings))
+        let services = ports_by_service(container).into_iter();
+        services.filter_map(move |(service, endpoints)| {
+            build_instance_document(container, service, &endpoints, host_settings)
+        })
     });
     documents.collect()
 }
 
 /// A container's ports, grouped by service name.
-fn services_of(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>> {
+fn ports_by_service(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>> {
     let mut services: BTreeMap<&str, Vec<&RegisteredPort>> = BTreeMap::new();
     for endpoint in &container.endpoints {
         let name = ServiceSettings::new(container, endpoint.port).name();
@@ -126,8 +128,8 @@ fn services_of(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>>
 }
 
 /// Describes the data omitted from a container's instance documents.
-pub(super) fn omissions(container: &Registration) -> Vec<String> {
-    let services = services_of(container).into_values();
+pub(super) fn omitted_data_warnings(container: &Registration) -> Vec<String> {
+    let services = ports_by_service(container).into_values();
     let texts = services.filter_map(|endpoints| {
         let first = endpoints.first()?;
         let mut texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, first.port)).omitted;
@@ -142,15 +144,15 @@ fn port_limit_warning(endpoints: &[&RegisteredPort]) -> Option<String> {
     (count > MAX_PORTS).then(|| format!("of its {count} ports only {MAX_PORTS} are told with name and tags"))
 }
 
-fn document(
+fn build_instance_document(
     container: &Registration,
     service: &str,
     endpoints: &[&RegisteredPort],
     host_settings: HostSettings<'_>,
-) -> Option<OwnKey> {
-    let id = container.container_id.get(..SHORT_ID)?;
+) -> Option<SingleWriterKey> {
+    let id = container.container_id.get(..SHORT_ID_LEN)?;
     let texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, endpoints.first()?.port));
-    let (state, mut reason) = state(container, endpoints, host_settings);
+    let (state, mut reason) = state_and_reason(container, endpoints, host_settings);
     if state == HEALTHY {
         let notes = texts.omitted.iter().cloned().chain(port_limit_warning(endpoints));
         let notes = Some(reason)
@@ -160,7 +162,9 @@ fn document(
         reason = notes.collect::<Vec<_>>().join("; ");
     }
     let ports = endpoints.iter().take(MAX_PORTS);
-    let ports: Vec<PortDocument> = ports.map(|endpoint| port(container, endpoint, host_settings)).collect();
+    let ports: Vec<PortDocument> = ports
+        .map(|endpoint| build_port_document(container, endpoint, host_settings))
+        .collect();
     let attributes = texts.attributes.into_iter();
     let mut document = InstanceDocument {
         service: service.to_owned(),
@@ -185,14 +189,18 @@ fn document(
         document.tags.clear();
         document.attributes.clear();
     }
-    Some(OwnKey {
+    Some(SingleWriterKey {
         key: format!("{}/{INSTANCES}/{service}/{id}", host_settings.prefix),
         value: serde_json::to_string(&document).ok()?,
         container: id.to_owned(),
     })
 }
 
-fn port(container: &Registration, endpoint: &RegisteredPort, host_settings: HostSettings<'_>) -> PortDocument {
+fn build_port_document(
+    container: &Registration,
+    endpoint: &RegisteredPort,
+    host_settings: HostSettings<'_>,
+) -> PortDocument {
     let address = known_address(container, endpoint, host_settings).unwrap_or_default();
     let direct = endpoint
         .address
@@ -215,12 +223,16 @@ fn known_address(
     host_settings: HostSettings<'_>,
 ) -> Option<String> {
     let has_one = container.is_found() || endpoint.address.is_some();
-    let address = has_one.then(|| address(endpoint, host_settings.advertised))?;
+    let address = has_one.then(|| address_to_register(endpoint, host_settings.advertised))?;
     address.ok()
 }
 
 /// An instance's state and the reason for it.
-fn state(container: &Registration, endpoints: &[&RegisteredPort], host_settings: HostSettings<'_>) -> (String, String) {
+fn state_and_reason(
+    container: &Registration,
+    endpoints: &[&RegisteredPort],
+    host_settings: HostSettings<'_>,
+) -> (String, String) {
     let settings = |endpoint: &&&RegisteredPort| ServiceSettings::new(container, endpoint.port);
     let mut offered = endpoints
         .iter()
@@ -235,7 +247,7 @@ fn state(container: &Registration, endpoints: &[&RegisteredPort], host_settings:
     let refused_name = offered.clone().find_map(|endpoint| settings(&endpoint).name().err());
     let mut problem = None;
     for endpoint in offered {
-        match address(endpoint, host_settings.advertised) {
+        match address_to_register(endpoint, host_settings.advertised) {
             Ok(_) => {
                 let warning = refused_name.map(|refused| {
                     let (name, reason) = (refused.name, refused.reason);
@@ -250,7 +262,7 @@ fn state(container: &Registration, endpoints: &[&RegisteredPort], host_settings:
 }
 
 /// Derives change log entries from writes to instance documents, grouped by change log key.
-pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<String, Vec<Change>> {
+pub(super) fn change_log_entries(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<String, Vec<Change>> {
     let mut changes: BTreeMap<String, Vec<Change>> = BTreeMap::new();
     let directory = format!("{prefix}/{INSTANCES}/");
     for write in writes {
@@ -295,7 +307,7 @@ pub(super) fn changes(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<St
 }
 
 /// Prepends changes to a change log, newest first. An unparsable log is replaced.
-pub(super) fn with_changes(list: Option<&str>, changes: &[Change]) -> String {
+pub(super) fn prepend_changes(list: Option<&str>, changes: &[Change]) -> String {
     let old: Vec<Change> = list
         .and_then(|list| serde_json::from_str(list).ok())
         .unwrap_or_default();

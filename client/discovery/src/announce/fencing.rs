@@ -26,7 +26,7 @@ pub struct Fencing {
 
 impl Fencing {
     /// The containers that this host may register.
-    pub(super) fn admitted(&mut self, containers: &Registrations) -> Registrations {
+    pub(super) fn registrable_containers(&mut self, containers: &Registrations) -> Registrations {
         let fences = self.fences.borrow_and_update();
         let is_own = |one: &&Arc<Registration>| fences.get(&one.container_id).is_none_or(Option::is_some);
         Arc::new(containers.iter().filter(is_own).cloned().collect())
@@ -58,7 +58,7 @@ impl Fencing {
 }
 
 /// Waits until a fence changes. Never completes outside a cluster.
-pub(super) async fn changed(fencing: Option<&mut Fencing>) {
+pub(super) async fn wait_for_fence_change(fencing: Option<&mut Fencing>) {
     if let Some(fencing) = fencing
         && fencing.fences.changed().await.is_ok()
     {

@@ -8,7 +8,7 @@ use berth_wire::registration::{RegisteredPort, Registration};
 use super::service_settings::{InvalidServiceName, ServiceSettings};
 
 /// Length of a short container ID.
-pub const SHORT_ID: usize = 12;
+pub const SHORT_ID_LEN: usize = 12;
 
 /// The supported port protocols.
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
@@ -72,7 +72,7 @@ pub(super) fn has_multiple_writers(key: &str) -> bool {
 pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
     let mut instances = Vec::new();
     for container in running.iter().filter(|container| container.is_found()) {
-        let Some(id) = container.container_id.get(..SHORT_ID) else {
+        let Some(id) = container.container_id.get(..SHORT_ID_LEN) else {
             continue;
         };
         for endpoint in &container.endpoints {
@@ -80,7 +80,7 @@ pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertis
             if settings.is_ignored() {
                 continue;
             }
-            let Ok(value) = address(endpoint, advertised) else {
+            let Ok(value) = address_to_register(endpoint, advertised) else {
                 continue;
             };
             let service = settings.name().ok().flatten();
@@ -129,7 +129,7 @@ pub(super) fn choose_primary<'a>(
 
 /// The address to register for a port: the advertised host if the port is published there, otherwise the
 /// container's address. Fails with a reason if unreachable.
-pub(super) fn address(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
+pub(super) fn address_to_register(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
     let at_host = |host: &str, port: u16| match host.parse::<Ipv6Addr>() {
         Ok(host) => format!("[{host}]:{port}"),
         Err(_) => format!("{host}:{port}"),
@@ -194,7 +194,7 @@ mod tests {
             (port(own, None), Some("10.0.0.1"), "172.29.0.2:80"),
             (port(None, None), Some("a.example"), "a.example:80"),
         ] {
-            assert_eq!(address(&endpoint, advertised).as_deref(), Ok(expected));
+            assert_eq!(address_to_register(&endpoint, advertised).as_deref(), Ok(expected));
         }
         for (endpoint, advertised) in [
             (port(own, Some("0.0.0.0:8000")), Some("127.0.0.1")),
@@ -205,7 +205,10 @@ mod tests {
             (port(Some("[::]:80"), None), None),
             (port(Some(":80"), None), None),
         ] {
-            assert!(address(&endpoint, advertised).is_err(), "{endpoint:?} {advertised:?}");
+            assert!(
+                address_to_register(&endpoint, advertised).is_err(),
+                "{endpoint:?} {advertised:?}"
+            );
         }
     }
 

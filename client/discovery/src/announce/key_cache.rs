@@ -9,13 +9,13 @@ use berth_wire::registration::Registration;
 
 use super::diff::DesiredKeys;
 use super::instances::Instance;
-use super::layouts::OwnKey;
+use super::layouts::SingleWriterKey;
 
 /// The desired keys of one container.
 #[derive(Debug, Default)]
 pub(super) struct ContainerKeys {
     pub(super) instances: Vec<Instance>,
-    pub(super) own: Vec<OwnKey>,
+    pub(super) own: Vec<SingleWriterKey>,
 }
 
 impl ContainerKeys {
@@ -72,7 +72,8 @@ impl DesiredKeyCache {
         let mut before = before.iter().zip(self.keys[old.clone()].to_vec()).peekable();
         let mut keys = Vec::with_capacity(new.len());
         for container in new {
-            let stays = |known: &Arc<Registration>| Arc::ptr_eq(known, container) && !is_volatile(container);
+            let stays =
+                |known: &Arc<Registration>| Arc::ptr_eq(known, container) && !depends_on_host_address(container);
             while let Some((gone, keys)) =
                 before.next_if(|(known, _)| !stays(known) && known.container_id <= container.container_id)
             {
@@ -92,7 +93,7 @@ impl DesiredKeyCache {
         for key in keys.keys() {
             self.by_key.insert((hash(key), Arc::clone(&id)), Arc::clone(&keys));
         }
-        self.volatile += usize::from(is_volatile(container));
+        self.volatile += usize::from(depends_on_host_address(container));
         self.mark_changed(&keys);
         keys
     }
@@ -102,7 +103,7 @@ impl DesiredKeyCache {
         for key in keys.keys() {
             self.by_key.remove(&(hash(key), Arc::clone(&id)));
         }
-        self.volatile -= usize::from(is_volatile(container));
+        self.volatile -= usize::from(depends_on_host_address(container));
         self.mark_changed(keys);
     }
 
@@ -152,7 +153,7 @@ pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<us
 }
 
 /// A port without its own address uses the host's, which changes with the host's routes.
-fn is_volatile(container: &Registration) -> bool {
+fn depends_on_host_address(container: &Registration) -> bool {
     container.endpoints.iter().any(|endpoint| endpoint.address.is_none())
 }
 
@@ -185,7 +186,7 @@ mod tests {
         let count = Cell::new(0);
         cache.update(running, true, |container| {
             count.set(count.get() + 1);
-            let own = vec![OwnKey {
+            let own = vec![SingleWriterKey {
                 key: container.name.clone(),
                 value: String::new(),
                 container: container.container_id.clone(),

@@ -61,7 +61,7 @@ pub(super) struct Write {
 /// A key's cached state before a write, for rollback.
 #[derive(Debug)]
 #[must_use]
-pub(super) struct Undo(String, Option<WrittenKey>);
+pub(super) struct WriteRollback(String, Option<WrittenKey>);
 
 /// The parent directory of a key.
 pub(super) fn directory_of(key: &str) -> &str {
@@ -82,7 +82,7 @@ fn subtree<'a, T>(keys: &'a BTreeMap<String, T>, key: &'a str) -> impl Iterator<
 }
 
 /// A key's path relative to a directory; `None` if it is outside it or hidden from its listing.
-fn listed_below<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
+fn relative_listed_path<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     let below = key.strip_prefix(directory)?.strip_prefix('/')?;
     (!below.starts_with('_') && !below.contains("/_")).then_some(below)
 }
@@ -119,8 +119,8 @@ impl KnownKeys {
     }
 
     /// Marks a write as sent but unacknowledged. Returns the previous state, for rollback.
-    pub(super) fn mark_unconfirmed(&mut self, write: &Write) -> Undo {
-        let undo = Undo(write.key.clone(), self.ours.get(&write.key).cloned());
+    pub(super) fn mark_unconfirmed(&mut self, write: &Write) -> WriteRollback {
+        let undo = WriteRollback(write.key.clone(), self.ours.get(&write.key).cloned());
         let written = write.to.as_ref().zip(write.container.as_ref());
         let Some((value, container)) = written else {
             // A delete or handover: the key is still ours if the write was not applied.
@@ -144,7 +144,7 @@ impl KnownKeys {
     }
 
     /// Rolls back the cache after a rejected write.
-    pub(super) fn undo(&mut self, Undo(key, ours): Undo) {
+    pub(super) fn undo(&mut self, WriteRollback(key, ours): WriteRollback) {
         match ours {
             Some(ours) => drop(self.ours.insert(key, ours)),
             None => drop(self.ours.remove(&key)),
@@ -184,7 +184,7 @@ impl KnownKeys {
             .chain([directory.to_owned()])
             .collect();
         self.ours.retain(|key, ours| {
-            if listed_below(directory, key).is_none() {
+            if relative_listed_path(directory, key).is_none() {
                 return true;
             }
             let before = ours.unconfirmed.take().and_then(|doubt| doubt.before);
@@ -201,7 +201,8 @@ impl KnownKeys {
                 }
             }
         });
-        self.others.retain(|key, _| listed_below(directory, key).is_none());
+        self.others
+            .retain(|key, _| relative_listed_path(directory, key).is_none());
         for (key, found) in found {
             if !self.ours.contains_key(key) && tracked_directories.contains(directory_of(key)) {
                 self.others.insert(key.clone(), found.clone());
@@ -213,7 +214,7 @@ impl KnownKeys {
     /// Detects secondary keys of ours that another host has promoted to the primary key.
     fn detect_promotions(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) {
         let promoted = |(key, ours): (&String, &WrittenKey)| {
-            let primary = primary_key_of(key).filter(|_| listed_below(directory, key).is_some())?;
+            let primary = primary_key_of(key).filter(|_| relative_listed_path(directory, key).is_some())?;
             let moved = !found.contains_key(key) && found.get(primary)?.value == ours.value;
             moved.then(|| key.clone())
         };

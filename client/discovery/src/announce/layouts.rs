@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use berth_wire::registration::{RegisteredPort, Registration};
 use serde::Serialize;
 
-use super::instances::{SHORT_ID, address};
+use super::instances::{SHORT_ID_LEN, address_to_register};
 use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 use crate::layout::RegistryLayout;
 
 /// SkyDNS's key prefix for its default domain, `skydns.local`.
-pub(super) const SKYDNS: &str = "/skydns/local/skydns";
+pub(super) const SKYDNS_PREFIX: &str = "/skydns/local/skydns";
 
 /// Maximum length of a DNS label.
 const MAX_DNS_LABEL_LEN: usize = 63;
@@ -31,7 +31,7 @@ pub(super) struct HostSettings<'a> {
 
 /// A key that only this engine writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct OwnKey {
+pub(super) struct SingleWriterKey {
     pub(super) key: String,
     pub(super) value: String,
     /// The short id of the container.
@@ -70,19 +70,19 @@ pub(super) struct ReachablePort<'a> {
 }
 
 /// The single-writer keys of running containers in the given layouts. The `plain` layout has none.
-pub(super) fn own_keys(
+pub(super) fn single_writer_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
     host_settings: HostSettings<'_>,
-) -> Vec<OwnKey> {
+) -> Vec<SingleWriterKey> {
     reachable_ports(running, host_settings.advertised)
         .flat_map(|port| {
             let keys = layouts.iter().flat_map(|layout| match layout {
                 RegistryLayout::Plain => Vec::new(),
-                RegistryLayout::Json => port.json(host_settings.prefix).into_iter().collect(),
-                RegistryLayout::Skydns => port.skydns().into_iter().collect(),
-                RegistryLayout::Registrator => vec![port.registrator(host_settings)],
-                RegistryLayout::Traefik => port.traefik(),
+                RegistryLayout::Json => port.json_layout_key(host_settings.prefix).into_iter().collect(),
+                RegistryLayout::Skydns => port.skydns_layout_key().into_iter().collect(),
+                RegistryLayout::Registrator => vec![port.registrator_layout_key(host_settings)],
+                RegistryLayout::Traefik => port.traefik_v2_api_keys(),
             });
             keys.collect::<Vec<_>>()
         })
@@ -90,14 +90,18 @@ pub(super) fn own_keys(
 }
 
 /// The v3 keys of running containers, which CoreDNS and Traefik 2 and 3 read.
-pub(super) fn v3_keys(running: &[Registration], layouts: &[RegistryLayout], advertised: Option<&str>) -> Vec<OwnKey> {
+pub(super) fn v3_keys(
+    running: &[Registration],
+    layouts: &[RegistryLayout],
+    advertised: Option<&str>,
+) -> Vec<SingleWriterKey> {
     let mut keys = Vec::new();
     for port in reachable_ports(running, advertised) {
         if layouts.contains(&RegistryLayout::Skydns) {
-            keys.extend(port.skydns());
+            keys.extend(port.skydns_layout_key());
         }
         if layouts.contains(&RegistryLayout::Traefik) {
-            keys.extend(port.traefik_v3());
+            keys.extend(port.traefik_v3_api_keys());
         }
     }
     keys
@@ -122,10 +126,10 @@ impl<'a> ReachablePort<'a> {
         }
         Some(Self {
             container,
-            id: container.container_id.get(..SHORT_ID)?,
+            id: container.container_id.get(..SHORT_ID_LEN)?,
             endpoint,
             settings,
-            address: address(endpoint, advertised).ok()?,
+            address: address_to_register(endpoint, advertised).ok()?,
         })
     }
 
@@ -140,8 +144,8 @@ impl<'a> ReachablePort<'a> {
         format!("{}-{}-{}", self.id, self.endpoint.port, self.endpoint.protocol)
     }
 
-    pub(super) fn key(&self, key: String, value: String) -> OwnKey {
-        OwnKey {
+    pub(super) fn key(&self, key: String, value: String) -> SingleWriterKey {
+        SingleWriterKey {
             key,
             value,
             container: self.id.to_owned(),
@@ -150,7 +154,7 @@ impl<'a> ReachablePort<'a> {
 
     /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`. Hidden, so that listings and watches of the prefix show each
     /// container only once.
-    fn json(&self, prefix: &str) -> Option<OwnKey> {
+    fn json_layout_key(&self, prefix: &str) -> Option<SingleWriterKey> {
         let texts = InstanceMetadata::from_settings(&self.settings);
         let document = Document {
             service: self.service(),
@@ -167,18 +171,18 @@ impl<'a> ReachablePort<'a> {
     }
 
     /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS and CoreDNS serve as `SERVICE.skydns.local`.
-    fn skydns(&self) -> Option<OwnKey> {
+    fn skydns_layout_key(&self) -> Option<SingleWriterKey> {
         let (host, port) = self.address.rsplit_once(':')?;
         let record = SkydnsRecord {
             host: host.trim_start_matches('[').trim_end_matches(']'),
             port: port.parse().ok()?,
         };
-        let key = format!("{SKYDNS}/{}/{}", dns_label(self.service()), self.label());
+        let key = format!("{SKYDNS_PREFIX}/{}/{}", dns_label(self.service()), self.label());
         Some(self.key(key, serde_json::to_string(&record).ok()?))
     }
 
     /// `PREFIX/SERVICE/HOST:ID:PORT`, with a `:udp` suffix for UDP.
-    fn registrator(&self, host_settings: HostSettings<'_>) -> OwnKey {
+    fn registrator_layout_key(&self, host_settings: HostSettings<'_>) -> SingleWriterKey {
         let RegisteredPort { port, protocol, .. } = self.endpoint;
         let protocol = if protocol == "tcp" {
             String::new()
@@ -236,7 +240,7 @@ mod tests {
     }
 
     fn keys(container: Registration, layout: RegistryLayout) -> Vec<(String, String)> {
-        let keys = own_keys(&[container], &[layout], HOST_SETTINGS);
+        let keys = single_writer_keys(&[container], &[layout], HOST_SETTINGS);
         keys.into_iter().map(|found| (found.key, found.value)).collect()
     }
 

@@ -15,7 +15,7 @@ use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 const VERSION: u32 = 1;
 
 /// Key prefix of the engines' leases.
-pub(super) const LEASES: &str = "/_berth/leases";
+pub(super) const LEASE_KEY_PREFIX: &str = "/_berth/leases";
 
 /// The lease key that all of this engine's keys are attached to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ pub struct RegisteredKeys {
 impl Lease {
     /// The lease's key in the store.
     pub(super) fn key(&self) -> String {
-        format!("{LEASES}/{}", self.host)
+        format!("{LEASE_KEY_PREFIX}/{}", self.host)
     }
 
     /// The engine's v3 lease ID, stable across restarts on the same data directory. `None` before the first
@@ -108,13 +108,13 @@ impl Lease {
     /// Generates a new token to replace `stored`, the one currently in the store, if any.
     pub(super) fn rotate_token(&mut self, stored: Option<&str>) -> io::Result<()> {
         if self.host.is_empty() {
-            self.host = random()?;
+            self.host = random_hex_id()?;
         }
         if stored == Some(self.before.as_str()) {
             // The last rotation has not been applied but may still be in flight, so retry with the same token.
             return Ok(());
         }
-        let last = std::mem::replace(&mut self.value, random()?);
+        let last = std::mem::replace(&mut self.value, random_hex_id()?);
         self.before = stored.map_or(last, str::to_owned);
         Ok(())
     }
@@ -126,14 +126,14 @@ impl Lease {
 }
 
 /// A random 128-bit ID in hex.
-fn random() -> io::Result<String> {
+fn random_hex_id() -> io::Result<String> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 impl KeyDetails {
-    fn of(ours: &WrittenKey) -> Self {
+    fn from_written_key(ours: &WrittenKey) -> Self {
         Self {
             container: ours.container.clone(),
             leased: ours.leased,
@@ -142,7 +142,7 @@ impl KeyDetails {
         }
     }
 
-    fn with(self, value: String) -> WrittenKey {
+    fn into_written_key(self, value: String) -> WrittenKey {
         WrittenKey {
             value,
             index: 0,
@@ -154,7 +154,7 @@ impl KeyDetails {
 }
 
 /// The path of the state file's journal. Older engines ignore it and miss its entries.
-fn journal(path: &Path) -> PathBuf {
+fn journal_path(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
@@ -208,7 +208,7 @@ impl RegisteredKeys {
         let mut details = document.details;
         let keys = document.keys.into_iter().map(|(key, value)| {
             let details = details.remove(&key).unwrap_or_default();
-            (key, details.with(value))
+            (key, details.into_written_key(value))
         });
         registered.keys = keys.collect();
         registered.lease = document.lease;
@@ -219,12 +219,12 @@ impl RegisteredKeys {
 
     /// Replays the journal up to the first unparsable line, which indicates a write torn by a power failure.
     fn read_journal(&mut self, path: &Path) {
-        let text = fs::read(journal(path)).unwrap_or_default();
+        let text = fs::read(journal_path(path)).unwrap_or_default();
         let lines = text.split(|byte| *byte == b'\n');
         for line in lines.map_while(|line| serde_json::from_slice::<JournalEntry>(line).ok()) {
             match line.value {
                 _ if line.saves != self.saves => {}
-                Some(value) => drop(self.keys.insert(line.key, line.details.with(value))),
+                Some(value) => drop(self.keys.insert(line.key, line.details.into_written_key(value))),
                 None => drop(self.keys.remove(&line.key)),
             }
         }
@@ -252,17 +252,19 @@ impl RegisteredKeys {
                 saves: self.saves,
                 key: key.to_owned(),
                 value: ours.map(|ours| ours.value.clone()),
-                details: ours.map(KeyDetails::of).unwrap_or_default(),
+                details: ours.map(KeyDetails::from_written_key).unwrap_or_default(),
             }
         });
-        if let Err(error) = append(&journal(path), lines) {
+        if let Err(error) = append(&journal_path(path), lines) {
             tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
         }
     }
 
     fn write(&mut self, path: &Path, known: &KnownKeys) -> io::Result<()> {
         let keys = known.ours.iter();
-        let details = keys.clone().map(|(key, ours)| (key.as_str(), KeyDetails::of(ours)));
+        let details = keys
+            .clone()
+            .map(|(key, ours)| (key.as_str(), KeyDetails::from_written_key(ours)));
         let saves = self.saves + 1;
         let document = StateFileRef {
             version: VERSION,
@@ -275,7 +277,7 @@ impl RegisteredKeys {
         fs::write(&next, serde_json::to_vec(&document)?)?;
         fs::rename(&next, path)?;
         self.saves = saves;
-        match fs::remove_file(journal(path)) {
+        match fs::remove_file(journal_path(path)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -309,14 +311,14 @@ mod tests {
         let open = || RegisteredKeys::open(&path).expect("a list").take();
         assert_eq!(open(), known.ours);
         // A line torn by a power failure, then journal entries from an earlier generation.
-        let lines = fs::read(journal(&path)).expect("lines");
-        fs::write(journal(&path), &lines[..lines.len() - 5]).expect("less");
+        let lines = fs::read(journal_path(&path)).expect("lines");
+        fs::write(journal_path(&path), &lines[..lines.len() - 5]).expect("less");
         assert!(!open().contains_key("/c"));
-        fs::write(journal(&path), &lines).expect("lines");
+        fs::write(journal_path(&path), &lines).expect("lines");
         known.ours = saved;
         registered.save(&known);
-        assert!(!journal(&path).exists());
-        fs::write(journal(&path), &lines).expect("lines");
+        assert!(!journal_path(&path).exists());
+        fs::write(journal_path(&path), &lines).expect("lines");
         assert_eq!(open(), known.ours);
     }
 }

@@ -16,30 +16,30 @@ pub(super) fn aligned_delay(left: Duration, period: Duration) -> Duration {
     if period < MIN_ALIGNED_PERIOD {
         left
     } else if period < 3 * LEASE_HEARTBEAT_INTERVAL {
-        rounded(left, now, 1)
+        round_delay_down(left, now, 1)
     } else {
-        rounded(left, now, LEASE_HEARTBEAT_INTERVAL.as_secs())
+        round_delay_down(left, now, LEASE_HEARTBEAT_INTERVAL.as_secs())
     }
 }
 
-fn rounded(left: Duration, now: Duration, seconds: u64) -> Duration {
+fn round_delay_down(left: Duration, now: Duration, seconds: u64) -> Duration {
     Duration::from_secs((now + left).as_secs() / seconds * seconds).saturating_sub(now)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{aligned_delay, rounded};
+    use super::{aligned_delay, round_delay_down};
     use std::time::Duration;
 
     #[test]
     fn renewals_align_to_whole_seconds_and_are_never_late() {
         let millis = Duration::from_millis;
-        assert_eq!(rounded(millis(10_000), millis(5_700), 1), millis(9_300));
-        assert_eq!(rounded(millis(9_999), millis(15_003), 1), millis(9_997));
+        assert_eq!(round_delay_down(millis(10_000), millis(5_700), 1), millis(9_300));
+        assert_eq!(round_delay_down(millis(9_999), millis(15_003), 1), millis(9_997));
         // The target second has just started.
-        assert_eq!(rounded(millis(2), millis(25_001), 1), Duration::ZERO);
-        assert_eq!(rounded(Duration::ZERO, millis(25_001), 1), Duration::ZERO);
-        assert_eq!(rounded(millis(10_000), millis(6_020), 3), millis(8_980));
+        assert_eq!(round_delay_down(millis(2), millis(25_001), 1), Duration::ZERO);
+        assert_eq!(round_delay_down(Duration::ZERO, millis(25_001), 1), Duration::ZERO);
+        assert_eq!(round_delay_down(millis(10_000), millis(6_020), 3), millis(8_980));
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Announcer {
         let mut found = BTreeMap::new();
         let index = match self.store.get(directory, options).await {
             Ok(response) => {
-                collect(response.event.node, &mut found);
+                collect_leaf_keys(response.event.node, &mut found);
                 response.index
             }
             Err(SdkError::Store {
@@ -122,12 +122,12 @@ impl Announcer {
 }
 
 /// Collects all leaf keys at and below a node.
-fn collect(node: Node, found: &mut BTreeMap<String, StoredKey>) {
+fn collect_leaf_keys(node: Node, found: &mut BTreeMap<String, StoredKey>) {
     if let Some(value) = node.value.filter(|_| !node.dir) {
         let index = node.modified_index;
         found.insert(node.key, StoredKey { value, index });
     }
     for node in node.nodes {
-        collect(node, found);
+        collect_leaf_keys(node, found);
     }
 }

@@ -66,7 +66,7 @@ impl FakeStore {
         }
     }
 
-    fn count(&self, fragment: &str) -> usize {
+    fn count_requests_containing(&self, fragment: &str) -> usize {
         let state = self.state.lock().expect("the state lock");
         state
             .requests
@@ -273,7 +273,7 @@ async fn keys_follow_the_containers_and_are_refreshed() {
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
     harness.set_containers(&[container("web", "10.0.0.2")]);
     wait_until("key", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
-    wait_until("refresh", || store.count("refresh=true") > 1).await;
+    wait_until("refresh", || store.count_requests_containing("refresh=true") > 1).await;
     harness.set_containers(&[container("web", "10.0.0.3")]);
     wait_until("new address", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
     harness.set_containers(&[]);
@@ -292,8 +292,11 @@ async fn foreign_key_is_neither_refreshed_nor_removed() {
     harness.set_containers(&[container("web", "10.0.0.2")]);
     wait_until("key", || store.value(WEB).is_some()).await;
     store.put(WEB, Some("other"));
-    let before = store.count("refresh=true");
-    wait_until("refresh", || store.count("refresh=true") > before + 1).await;
+    let before = store.count_requests_containing("refresh=true");
+    wait_until("refresh", || {
+        store.count_requests_containing("refresh=true") > before + 1
+    })
+    .await;
     assert_eq!(store.value(WEB).as_deref(), Some("other"));
     store.put(WEB, None);
     wait_until("key again", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
@@ -323,7 +326,7 @@ async fn two_hosts_can_register_the_same_name() {
     // The new address overwrites the old one without deleting the key.
     two.set_containers(&[container("web", "10.0.1.3")]);
     wait_until("change", || store.value(WEB).as_deref() == Some("10.0.1.3:80")).await;
-    let deleted = store.count(&format!("DELETE /v2/keys{WEB}?"));
+    let deleted = store.count_requests_containing(&format!("DELETE /v2/keys{WEB}?"));
     assert_eq!(
         deleted,
         0,

@@ -1,16 +1,16 @@
 //! The `traefik` layout: v2 keys for traefik 1, and v3 keys for traefik 2 and 3. traefik 1 interpolates names
 //! and rules into TOML, so characters that could terminate a string are rejected.
 
-use super::layouts::{OwnKey, ReachablePort, dns_label};
+use super::layouts::{ReachablePort, SingleWriterKey, dns_label};
 
 /// Default key prefix of traefik 1 backends.
-pub(super) const BACKENDS: &str = "/traefik/backends";
+pub(super) const BACKENDS_PREFIX: &str = "/traefik/backends";
 
 /// Default key prefix of traefik 1 frontend rules.
-pub(super) const FRONTENDS: &str = "/traefik/frontends";
+pub(super) const FRONTENDS_PREFIX: &str = "/traefik/frontends";
 
 /// v3 key prefix of traefik 2 and 3 services and routers.
-const HTTP: &str = "traefik/http";
+const HTTP_CONFIG_PREFIX: &str = "traefik/http";
 
 /// Maximum rule size in bytes, since rules are replicated to every store member.
 const MAX_RULE_BYTES: usize = 4 << 10;
@@ -19,20 +19,20 @@ impl ReachablePort<'_> {
     /// Builds `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, plus a frontend of the same name if the
     /// container has a rule. Frontends are per container because other instances may share the rule or stop
     /// earlier. A container with several ports gets one backend per port.
-    pub(super) fn traefik(&self) -> Vec<OwnKey> {
+    pub(super) fn traefik_v2_api_keys(&self) -> Vec<SingleWriterKey> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
         }
-        let backend = self.backend();
+        let backend = self.backend_name();
         let label = self.label();
-        let server = format!("{BACKENDS}/{backend}/servers/{label}");
+        let server = format!("{BACKENDS_PREFIX}/{backend}/servers/{label}");
         let mut keys = vec![
             self.key(format!("{server}/url"), format!("http://{}", self.address)),
             // Older traefik versions treat a missing weight as zero.
             self.key(format!("{server}/weight"), "1".to_owned()),
         ];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_safe_rule(rule)) {
-            let frontend = format!("{FRONTENDS}/{label}");
+            let frontend = format!("{FRONTENDS_PREFIX}/{label}");
             keys.push(self.key(format!("{frontend}/backend"), backend));
             keys.push(self.key(format!("{frontend}/routes/berth/rule"), rule.to_owned()));
         }
@@ -41,21 +41,21 @@ impl ReachablePort<'_> {
 
     /// Builds `traefik/http/services/SERVICE/loadbalancer/servers/ID-PORT-PROTOCOL/url`, plus a router if the
     /// container has a rule. traefik's documentation numbers the servers, but any name works.
-    pub(super) fn traefik_v3(&self) -> Vec<OwnKey> {
+    pub(super) fn traefik_v3_api_keys(&self) -> Vec<SingleWriterKey> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
         }
-        let (service, label) = (self.backend(), self.label());
-        let server = format!("{HTTP}/services/{service}/loadbalancer/servers/{label}/url");
+        let (service, label) = (self.backend_name(), self.label());
+        let server = format!("{HTTP_CONFIG_PREFIX}/services/{service}/loadbalancer/servers/{label}/url");
         let mut keys = vec![self.key(server, format!("http://{}", self.address))];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_router_rule(rule)) {
-            keys.push(self.key(format!("{HTTP}/routers/{label}/service"), service));
-            keys.push(self.key(format!("{HTTP}/routers/{label}/rule"), rule.to_owned()));
+            keys.push(self.key(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/service"), service));
+            keys.push(self.key(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/rule"), rule.to_owned()));
         }
         keys
     }
 
-    fn backend(&self) -> String {
+    fn backend_name(&self) -> String {
         if self.container.endpoints.len() > 1 {
             format!("{}-{}", dns_label(self.service()), self.endpoint.port)
         } else {

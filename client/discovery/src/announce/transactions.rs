@@ -8,9 +8,9 @@ use berth_wire::clock;
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite};
 
 use super::diff::Batch;
-use super::documents::{Change, changes, with_changes};
-use super::known_keys::{Undo, Write};
-use super::registered_keys::LEASES;
+use super::documents::{Change, change_log_entries, prepend_changes};
+use super::known_keys::{Write, WriteRollback};
+use super::registered_keys::LEASE_KEY_PREFIX;
 use super::{Announcer, MAX_ATTEMPTS, StoreUnavailable, WriteMode};
 use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 
@@ -43,7 +43,7 @@ pub(super) fn is_conflict(error: &SdkError) -> bool {
 }
 
 /// Packs batches into groups that fit in one transaction, splitting oversized batches.
-fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
+fn pack_into_transactions(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
     let mut groups: Vec<Vec<Batch>> = Vec::new();
     let (mut writes, mut bytes) = (max_writes, 0);
     for Batch {
@@ -53,13 +53,13 @@ fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
     {
         while !rest.is_empty() {
             let sizes = rest.iter().scan(0, |sum, write| {
-                *sum += size(write);
+                *sum += write_size_bytes(write);
                 Some(*sum)
             });
             let fitting = sizes.take(max_writes).take_while(|sum| *sum <= MAX_TXN_BYTES).count();
             let tail = rest.split_off(fitting.clamp(1, rest.len()));
             let chunk = std::mem::replace(&mut rest, tail);
-            let length = chunk.iter().map(size).sum::<usize>();
+            let length = chunk.iter().map(write_size_bytes).sum::<usize>();
             if writes + chunk.len() > max_writes || bytes + length > MAX_TXN_BYTES {
                 groups.push(Vec::new());
                 (writes, bytes) = (0, 0);
@@ -78,7 +78,7 @@ fn groups(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
     groups
 }
 
-fn size(write: &Write) -> usize {
+fn write_size_bytes(write: &Write) -> usize {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     write.key.len() + length(&write.from) + length(&write.to)
 }
@@ -132,7 +132,7 @@ impl Announcer {
                 Ok(_) => return Ok(true),
                 Err(error) if error.knows_no_transactions() => return Ok(false),
                 Err(error) if is_conflict(&error) => {}
-                Err(error) => return self.handle_write_error(LEASES, error).map(|()| false),
+                Err(error) => return self.handle_write_error(LEASE_KEY_PREFIX, error).map(|()| false),
             }
         }
         Ok(false)
@@ -188,7 +188,7 @@ impl Announcer {
         } else {
             MAX_TXN_WRITES
         };
-        for group in groups(batches, max_writes) {
+        for group in pack_into_transactions(batches, max_writes) {
             let Some(error) = self.commit(&group).await? else {
                 continue;
             };
@@ -215,7 +215,7 @@ impl Announcer {
             return Ok(None);
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
-        let change_logs = changes(&self.prefix, &writes, &now());
+        let change_logs = change_log_entries(&self.prefix, &writes, &now());
         let change_logs: Vec<(String, String)> = self.updated_change_logs(change_logs).await?;
         let lease = self.registered.lease.key();
         let held = Condition {
@@ -232,7 +232,7 @@ impl Announcer {
                 .collect(),
         };
         // Record the keys before sending: after a crash an extra record is harmless, but an unrecorded key would leak.
-        let undo: Vec<Undo> = writes.iter().map(|write| self.known.mark_unconfirmed(write)).collect();
+        let undo: Vec<WriteRollback> = writes.iter().map(|write| self.known.mark_unconfirmed(write)).collect();
         let keys = writes.iter().map(|write| write.key.as_str());
         self.registered.append_to_journal(&self.known, keys);
         match self.store.transaction(&transaction).await {
@@ -316,7 +316,7 @@ impl Announcer {
                 self.lists.insert(key.clone(), list);
             }
             let known = self.lists.get(&key).and_then(Option::as_ref);
-            let list = with_changes(known.map(|(list, _)| list.as_str()), &changes);
+            let list = prepend_changes(known.map(|(list, _)| list.as_str()), &changes);
             lists.push((key, list));
         }
         Ok(lists)
@@ -357,7 +357,7 @@ impl Announcer {
             return Ok(());
         }
         let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
-        let lists = changes(&self.prefix, &writes, "").into_keys();
+        let lists = change_log_entries(&self.prefix, &writes, "").into_keys();
         if let Some(list) = lists.into_iter().find(|list| mentions(list)) {
             if !is_conflict(&error) {
                 return self.handle_write_error(&list, error);

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::key_cache::{ContainerKeys, DesiredKeyCache};
 use super::layouts::v3_keys;
-use super::{Announcer, INITIAL_BACKOFF, SHORT_ID};
+use super::{Announcer, INITIAL_BACKOFF, SHORT_ID_LEN};
 use crate::layout::RegistryLayout;
 use leased::LeasedKeys;
 
@@ -68,7 +68,7 @@ impl V3Writer {
             let ours = announcer.known.ours.values();
             let registered: BTreeSet<&str> = ours.map(|key| key.container.as_str()).collect();
             let is_registered = |one: &&Arc<Registration>| {
-                let id = one.container_id.get(..SHORT_ID);
+                let id = one.container_id.get(..SHORT_ID_LEN);
                 id.is_some_and(|id| registered.contains(id))
             };
             containers = Arc::new(containers.iter().filter(is_registered).cloned().collect());

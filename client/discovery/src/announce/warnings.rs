@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_wire::registration::{Registration, Registrations};
 
-use super::documents::omissions;
+use super::documents::omitted_data_warnings;
 use super::instances::invalid_service_names;
 use super::key_cache::differing_ranges;
 use super::service_settings::{InvalidServiceName, ServiceSettings};
@@ -51,7 +51,7 @@ fn log_warnings(container: &Registration, layouts: &[RegistryLayout]) {
             "the name of the service is refused, using the container name instead"
         );
     }
-    for omission in omissions(container) {
+    for omission in omitted_data_warnings(container) {
         tracing::warn!(
             container = id,
             name = container.name,

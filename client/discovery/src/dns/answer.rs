@@ -1,13 +1,13 @@
 //! Builds the DNS response for a query. Pure except for the round-robin counters.
 
-use berth_dns::{AddressTranslator, encode_within_limit, max_response_size, response};
+use berth_dns::{AddressTranslator, empty_response, encode_within_limit, max_response_size};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SOA;
 use hickory_resolver::proto::rr::rdata::opt::EdnsOption;
 use hickory_resolver::proto::rr::{Name, RData, Record};
 
 use super::hosts::HostnameCache;
-use super::records::{LookupResult, find};
+use super::records::{LookupResult, find_records};
 use super::zone::Zone;
 use crate::services::{LocalContainers, Services};
 
@@ -67,7 +67,7 @@ pub(super) fn answer_query(services: Option<&Services>, question: &[u8], context
     if question.metadata.message_type != MessageType::Query {
         return QueryOutcome::Ignore;
     }
-    let mut message = response(&question, ResponseCode::NoError);
+    let mut message = empty_response(&question, ResponseCode::NoError);
     let max_size = max_response_size(&question, context.is_tcp);
     match question.queries.as_slice() {
         _ if question.edns.as_ref().is_some_and(|edns| edns.version() != 0) => {
@@ -76,7 +76,7 @@ pub(super) fn answer_query(services: Option<&Services>, question: &[u8], context
         _ if question.metadata.op_code != OpCode::Query => {
             message.metadata.response_code = ResponseCode::NotImp;
         }
-        [query] => match find(services, query, context) {
+        [query] => match find_records(services, query, context) {
             LookupResult::Forward => return QueryOutcome::Forward,
             LookupResult::ResolveHosts(names) => return QueryOutcome::ResolveHosts(names),
             found @ (LookupResult::Records { .. } | LookupResult::NxDomain) => {
@@ -121,7 +121,7 @@ fn fill_response(
                 edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, text));
             }
             // Reverse lookup names are outside this zone, so they get no SOA record.
-            if answers.is_empty() && context.zone.strip(&query.name).is_some() {
+            if answers.is_empty() && context.zone.strip_zone_suffix(&query.name).is_some() {
                 message.add_authority(start_of_authority(context.zone));
             }
             answers.truncate(max_size / MIN_RECORD_BYTES);
@@ -137,7 +137,7 @@ fn fill_response(
 pub(super) fn start_of_authority(zone: &Zone) -> Record {
     /// SOA refresh, retry and expire interval in seconds. Arbitrary, since there are no secondary servers.
     const SOA_INTERVAL_SECS: i32 = 3600;
-    let mailbox = zone.name_of(&[b"hostmaster"]).unwrap_or_default();
+    let mailbox = zone.qualified_name(&[b"hostmaster"]).unwrap_or_default();
     let data = SOA::new(
         zone.name().clone(),
         mailbox,

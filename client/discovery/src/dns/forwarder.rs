@@ -55,7 +55,7 @@ impl Forwarder {
         };
         if let Some(mut outcome) = pending {
             let response = outcome.wait_for(Option::is_some).await.ok()?.clone().flatten()?;
-            return Some(adapt(response, query));
+            return Some(adapt_response_to_query(response, query));
         }
         let _guard = InFlightGuard(self, key);
         let response = self.servers.forward(query, is_tcp, &self.own_servers()).await;
@@ -110,7 +110,7 @@ fn dedup_key(query: &[u8], is_tcp: bool) -> Vec<u8> {
 }
 
 /// Rewrites a shared response to use this query's ID and QNAME case.
-fn adapt(mut response: Vec<u8>, query: &[u8]) -> Vec<u8> {
+fn adapt_response_to_query(mut response: Vec<u8>, query: &[u8]) -> Vec<u8> {
     let name = HEADER_LEN..end_of_name(query).unwrap_or(HEADER_LEN);
     for part in [0..ID_LEN, name] {
         if let (Some(to), Some(from)) = (response.get_mut(part.clone()), query.get(part)) {
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(dedup_key(&first, false), dedup_key(&again, false));
         assert_ne!(dedup_key(&first, false), dedup_key(&first, true));
         assert_ne!(dedup_key(&first, false), dedup_key(&query(1, b"wex"), false));
-        assert_eq!(adapt(first, &again), again);
+        assert_eq!(adapt_response_to_query(first, &again), again);
         for noise in [&[][..], &[0; 5], &[0; 12], &[9; 14]] {
             assert_eq!(end_of_name(noise), None);
             assert!(!dedup_key(noise, false).is_empty());

@@ -41,11 +41,11 @@ struct ReachableEndpoint<'a> {
     port: u16,
 }
 
-pub(super) fn find(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
+pub(super) fn find_records(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
     if query.query_class != DNSClass::IN {
         return LookupResult::Forward;
     }
-    let Some(names) = context.zone.strip(&query.name) else {
+    let Some(names) = context.zone.strip_zone_suffix(&query.name) else {
         return match services {
             Some(services) if query.query_type == RecordType::PTR => ptr_records(services, query, context),
             Some(_) | None => LookupResult::Forward,
@@ -57,7 +57,9 @@ pub(super) fn find(services: Option<&Services>, query: &Query, context: &QueryCo
             let records = is_requested.then(|| start_of_authority(context.zone));
             with_answers(records.into_iter().collect())
         }
-        [name] if name.eq_ignore_ascii_case(txt::STATUS_LABEL) => with_answers(txt::status(query, services)),
+        [name] if name.eq_ignore_ascii_case(txt::STATUS_LABEL) => {
+            with_answers(txt::cache_status_records(query, services))
+        }
         [prefix @ .., name] => {
             let Some(services) = services else {
                 return LookupResult::NxDomain;
@@ -79,8 +81,14 @@ fn find_in_service(
 ) -> LookupResult {
     let instances = || services.instances(name);
     match prefix {
-        [] => records(service.endpoints(), instances(), query, context),
-        [protocol] if service.endpoints().any(|endpoint| is_protocol(endpoint, protocol)) => with_answers(Vec::new()),
+        [] => build_records(service.endpoints(), instances(), query, context),
+        [protocol]
+            if service
+                .endpoints()
+                .any(|endpoint| matches_protocol_label(endpoint, protocol)) =>
+        {
+            with_answers(Vec::new())
+        }
         [label] => match label_to_address(label) {
             Some(address) => {
                 let instance_endpoints = instances().flat_map(|instance| &instance.endpoints);
@@ -92,16 +100,17 @@ fn find_in_service(
                     return LookupResult::NxDomain;
                 }
                 let endpoints = chosen.iter().flat_map(|instance| &instance.endpoints);
-                records(endpoints, chosen.iter().copied(), query, context)
+                build_records(endpoints, chosen.iter().copied(), query, context)
             }
         },
         [port, protocol] => {
-            let fits = |endpoint: &&Endpoint| is_port(endpoint, port) && is_protocol(endpoint, protocol);
+            let fits =
+                |endpoint: &&Endpoint| matches_port_label(endpoint, port) && matches_protocol_label(endpoint, protocol);
             if !service.endpoints().any(|endpoint| fits(&endpoint)) {
                 LookupResult::NxDomain
             } else if query.query_type == RecordType::SRV {
                 let endpoints = service.endpoints().filter(fits);
-                records(endpoints, instances(), query, context)
+                build_records(endpoints, instances(), query, context)
             } else {
                 with_answers(Vec::new())
             }
@@ -128,7 +137,7 @@ fn select_instances<'a, I: Iterator<Item = &'a Instance>>(
     }
 }
 
-fn records<'a>(
+fn build_records<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
     instances: impl Iterator<Item = &'a Instance>,
     query: &Query,
@@ -144,7 +153,7 @@ fn records<'a>(
     let found = if query.query_type == RecordType::SRV {
         srv_records(query, endpoints.clone(), context)
     } else {
-        with_answers(addresses(
+        with_answers(address_records(
             query,
             &prefer_container_ips(reachable_endpoints(endpoints.clone(), context), context),
             context,
@@ -170,7 +179,7 @@ fn unknown_hosts<'a>(
 
 /// A hostname's cached addresses; `None` if it needs a lookup.
 fn addresses_of(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
-    if context.zone.strip(name).is_some() {
+    if context.zone.strip_zone_suffix(name).is_some() {
         // Resolving a name in our own zone would loop back to this server.
         return Some(Arc::default());
     }
@@ -256,11 +265,11 @@ fn prefer_container_ips<'a>(
     reachable
 }
 
-fn is_port(endpoint: &Endpoint, label: &[u8]) -> bool {
+fn matches_port_label(endpoint: &Endpoint, label: &[u8]) -> bool {
     label.strip_prefix(b"_") == Some(endpoint.port.to_string().as_bytes())
 }
 
-fn is_protocol(endpoint: &Endpoint, label: &[u8]) -> bool {
+fn matches_protocol_label(endpoint: &Endpoint, label: &[u8]) -> bool {
     let name = label.strip_prefix(b"_");
     name.is_some_and(|name| name.eq_ignore_ascii_case(endpoint.protocol.as_bytes()))
 }
@@ -285,7 +294,7 @@ fn address_record(name: Name, address: IpAddr) -> Record {
 
 /// A and AAAA records for a service. If all endpoints are hostnames, returns one CNAME and its addresses,
 /// since a name can have only one CNAME.
-fn addresses(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &QueryContext<'_>) -> Vec<Record> {
+fn address_records(query: &Query, reachable: &[ReachableEndpoint<'_>], context: &QueryContext<'_>) -> Vec<Record> {
     let (mut addresses, mut names) = (BTreeSet::new(), BTreeSet::new());
     let (mut address_counters, mut name_counters) = (None, None);
     let is_alias = !reachable
@@ -446,8 +455,8 @@ fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -
             .find(|instance| has_address(&mut instance.endpoints.iter()));
         let own = instance.map(|instance| instance.name.as_bytes());
         let own = own.filter(|name| !name.eq_ignore_ascii_case(service));
-        let full_name = own.and_then(|own| context.zone.name_of(&[own, service]));
-        full_name.or_else(|| context.zone.name_of(&[service]))
+        let full_name = own.and_then(|own| context.zone.qualified_name(&[own, service]));
+        full_name.or_else(|| context.zone.qualified_name(&[service]))
     });
     let record = |name| Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
     let answers: Vec<Record> = names.map(record).collect();

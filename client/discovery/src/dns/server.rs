@@ -19,7 +19,7 @@ use super::answer::{QueryContext, QueryOutcome, answer_query};
 use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
-use crate::services::{SharedServices, follow, read_once};
+use crate::services::{SharedServices, read_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
 /// the connection.
@@ -60,7 +60,7 @@ impl LazyCacheSync {
     }
 
     /// For a cache that another task keeps in sync.
-    pub(super) fn external() -> Self {
+    pub(super) fn synced_externally() -> Self {
         Self {
             store: None,
             started: OnceCell::new_with(Some(())),
@@ -74,7 +74,7 @@ impl LazyCacheSync {
             // Ignore errors: the sync task started below logs an unreachable store.
             let _ = timeout(INITIAL_LOAD_TIMEOUT, read_once(store, services)).await;
             let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
-            task.spawn(follow(store.clone(), services.clone()));
+            task.spawn(sync_service_cache(store.clone(), services.clone()));
         };
         self.started.get_or_init(begin).await;
     }

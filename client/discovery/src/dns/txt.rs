@@ -47,7 +47,7 @@ pub(super) fn instance_records<'a>(query: &Query, mut instances: impl Iterator<I
 }
 
 /// The status TXT record: whether the cache is current, or since when it has been stale.
-pub(super) fn status(query: &Query, services: Option<&Services>) -> Vec<Record> {
+pub(super) fn cache_status_records(query: &Query, services: Option<&Services>) -> Vec<Record> {
     if ![RecordType::TXT, RecordType::ANY].contains(&query.query_type) {
         return Vec::new();
     }

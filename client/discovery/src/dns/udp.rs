@@ -130,7 +130,7 @@ impl UdpServerState {
         let received = recvmmsg(socket, &mut headers, slices.iter_mut(), MsgFlags::MSG_WAITFORONE, None)?;
         Ok(received
             .filter_map(|message| {
-                QueryDropReason::BufferFull.count(self.drops.since(&message));
+                QueryDropReason::BufferFull.count(self.drops.dropped_since_last_call(&message));
                 let local_ip = self
                     .wildcard
                     .map(|all| PacketInfo::destination_of(&message).unwrap_or(all));

@@ -27,7 +27,7 @@ impl Zone {
     }
 
     /// The labels before the zone suffix; `None` if the name is outside the zone.
-    pub(super) fn strip<'a>(&self, name: &'a Name) -> Option<Vec<&'a [u8]>> {
+    pub(super) fn strip_zone_suffix<'a>(&self, name: &'a Name) -> Option<Vec<&'a [u8]>> {
         let mut labels: Vec<&[u8]> = name.iter().collect();
         let before = labels.len().checked_sub(self.0.iter().count())?;
         let is_ours = labels[before..]
@@ -39,7 +39,7 @@ impl Zone {
     }
 
     /// Prepends these labels to the zone name; `None` if the result is too long or invalid.
-    pub(super) fn name_of(&self, labels: &[&[u8]]) -> Option<Name> {
+    pub(super) fn qualified_name(&self, labels: &[&[u8]]) -> Option<Name> {
         Name::from_labels(labels.iter().copied().chain(self.0.iter())).ok()
     }
 }
@@ -55,7 +55,7 @@ mod tests {
         let zone = read("Svc.example.").expect("a domain");
         let strip = |name: &str| {
             let name = Name::from_ascii(name).expect("a name");
-            zone.strip(&name).map(|labels| labels.len())
+            zone.strip_zone_suffix(&name).map(|labels| labels.len())
         };
         assert_eq!(
             ["a.web.SVC.example.", "svc.example.", "web.example.", "example."].map(strip),

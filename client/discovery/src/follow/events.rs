@@ -20,7 +20,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_PROGRESS_INTERVAL_SECS: u64 = 10;
 
 /// The `action` value of a progress notification.
-const PROGRESS: &str = "progress";
+const PROGRESS_ACTION: &str = "progress";
 
 /// How the next event is received.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl ResumableWatch {
     pub async fn next(&mut self) -> Result<EventOrGap, Failures> {
         loop {
             if self.has_failed || self.next.is_none() {
-                let now = index(&self.store, &self.key).await?;
+                let now = read_store_index(&self.store, &self.key).await?;
                 let was_reset = now < self.last_index;
                 self.last_index = now;
                 if was_reset {
@@ -119,7 +119,7 @@ impl ResumableWatch {
                 }
             }
             match self.receive().await {
-                Ok(Some(notice)) if notice.event.action == PROGRESS => {
+                Ok(Some(notice)) if notice.event.action == PROGRESS_ACTION => {
                     self.expects_progress = true;
                     // A lagging member may report an index lower than one already seen.
                     self.last_index = self.last_index.max(notice.event.node.modified_index);
@@ -134,7 +134,7 @@ impl ResumableWatch {
                     return Ok(EventOrGap::Event(Box::new(event)));
                 }
                 Ok(None) => {}
-                Err(failures) if code(&failures) == Some(HISTORY_CLEARED) => {
+                Err(failures) if store_error_code(&failures) == Some(HISTORY_CLEARED) => {
                     self.next = None;
                     return Ok(EventOrGap::Gap(failures.into_error().chain()));
                 }
@@ -146,8 +146,8 @@ impl ResumableWatch {
         }
     }
 
-    fn call(&self) -> KeysCall {
-        KeysCall::watch(&self.key, self.recursive, self.next).query_if(PROGRESS, self.progress)
+    fn watch_request(&self) -> KeysCall {
+        KeysCall::watch(&self.key, self.recursive, self.next).query_if(PROGRESS_ACTION, self.progress)
     }
 
     /// Receives an event or progress notification; `None` means the caller should retry. When a stream ends,
@@ -155,12 +155,12 @@ impl ResumableWatch {
     async fn receive(&mut self) -> Result<Option<KeyAnswer>, Failures> {
         match &mut self.mode {
             WatchMode::LongPoll => {
-                let received = timeout(self.idle_timeout, self.store.send(&self.call())).await;
+                let received = timeout(self.idle_timeout, self.store.send(&self.watch_request())).await;
                 self.has_failed = received.is_err() && self.expects_progress;
                 return received.ok().transpose();
             }
             WatchMode::NewStream => {
-                let opened = timeout(self.idle_timeout, self.store.stream(self.call())).await;
+                let opened = timeout(self.idle_timeout, self.store.stream(self.watch_request())).await;
                 self.has_failed = opened.is_err();
                 self.mode = match opened {
                     Ok(Ok(stream)) => WatchMode::Stream(stream, Instant::now()),
@@ -184,7 +184,7 @@ impl ResumableWatch {
 }
 
 /// Reads the store index with a quorum read, so that it never goes backwards across members.
-async fn index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
+async fn read_store_index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
     match store.send(&KeysCall::get(key, false, false, true)).await {
         Ok(response) => Ok(response.index),
         Err(failures) => not_found_index(&failures).ok_or(failures),
@@ -192,7 +192,7 @@ async fn index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
 }
 
 /// The store's error code, if it rejected the request.
-pub fn code(failures: &Failures) -> Option<u16> {
+pub fn store_error_code(failures: &Failures) -> Option<u16> {
     failures.refusal()?.store_code()
 }
 

@@ -41,19 +41,19 @@ impl Watches {
         let state = Arc::<WatchState>::default();
         let mut tasks = JoinSet::new();
         for (key, index) in coalesce_keys(keys) {
-            tasks.spawn(follow(store.clone(), key, index, Arc::clone(&state)));
+            tasks.spawn(watch_and_notify(store.clone(), key, index, Arc::clone(&state)));
         }
         Self { _tasks: tasks, state }
     }
 
     /// Waits for a change followed by the debounce period.
     pub async fn changed(&self, debounce: Debounce) {
-        self.changes().await;
+        self.wait_for_change().await;
         self.wait_until_quiet(debounce).await;
     }
 
     /// Waits for a change.
-    pub(super) async fn changes(&self) {
+    pub(super) async fn wait_for_change(&self) {
         self.state.changed.notified().await;
     }
 
@@ -65,7 +65,7 @@ impl Watches {
     }
 
     /// Takes the keys that expired since the last call.
-    pub fn expired(&self) -> Vec<String> {
+    pub fn take_expired_keys(&self) -> Vec<String> {
         let mut expired = self.state.expired.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *expired)
     }
@@ -73,7 +73,7 @@ impl Watches {
 
 /// Signals each change. Exits when a relist is needed: the store is unreachable or the watch index has left
 /// its history.
-async fn follow(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
+async fn watch_and_notify(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
     let mut events = ResumableWatch::new(&store, &key, true, Some(index + 1));
     loop {
         match events.next().await {

@@ -11,7 +11,7 @@ use berth_wire::etcd::Node;
 use hickory_resolver::proto::rr::Name;
 use tokio::sync::watch;
 
-use super::claims::{Claim, LocalContainers, id_of};
+use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_documents};
 use crate::announce::{INSTANCES, parse_endpoint_key};
 
@@ -58,7 +58,7 @@ pub struct Endpoint {
     pub(super) on_bridge: bool,
     /// The key has a TTL, as all keys written by engines do.
     expires: bool,
-    pub(super) claim: Claim,
+    pub(super) claim: AddressClaim,
     /// Round-robin counters for responses in which this endpoint has the lowest key.
     pub round_robin: RoundRobinCounters,
 }
@@ -265,7 +265,7 @@ impl Services {
         let key = node.key.as_str();
         let (name, key_name) = split_key(directory, key)?;
         let name = name.to_ascii_lowercase().into_bytes();
-        if let Some(mut endpoint) = endpoint(key_name, node.value.as_deref()) {
+        if let Some(mut endpoint) = parse_endpoint(key_name, node.value.as_deref()) {
             endpoint.expires = node.ttl.is_some();
             let service = self.by_name.entry(name.clone()).or_default();
             // An unchanged endpoint keeps its round-robin counters.
@@ -294,7 +294,7 @@ impl Services {
             return;
         };
         let name = String::from_utf8_lossy(name);
-        let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&Claim>> = BTreeMap::new();
+        let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&AddressClaim>> = BTreeMap::new();
         let mut direct = BTreeMap::new();
         for endpoint in self.instances.named(&name).flat_map(|instance| &instance.endpoints) {
             let claims = claims_by_address
@@ -310,9 +310,9 @@ impl Services {
         for (key, endpoint) in endpoints {
             let claims = claims_by_address.get(&(&endpoint.host, endpoint.host_port));
             endpoint.direct = direct.get(&(&endpoint.host, endpoint.host_port)).copied();
-            let id = key.rsplit('/').next().and_then(id_of);
+            let id = key.rsplit('/').next().and_then(container_id_in_key);
             let claims = claims.map_or(&[][..], Vec::as_slice);
-            let claim = Claim::merge(claims, id, endpoint.expires.then_some(&name));
+            let claim = AddressClaim::merge(claims, id, endpoint.expires.then_some(&name));
             if !claim.is_same(&endpoint.claim) {
                 endpoint.claim = claim;
             }
@@ -361,14 +361,14 @@ fn split_key<'a>(directory: &str, key: &'a str) -> Option<(&'a str, &'a str)> {
     is_label.then_some((name, key_name))
 }
 
-pub(super) fn endpoint(key_name: &str, value: Option<&str>) -> Option<Endpoint> {
+pub(super) fn parse_endpoint(key_name: &str, value: Option<&str>) -> Option<Endpoint> {
     let (port, protocol, _) = parse_endpoint_key(key_name).filter(|_| !key_name.contains('/'))?;
     let value = value?;
     let (host, host_port) = match value.parse::<SocketAddr>() {
         Ok(address) => (Host::Address(address.ip().to_canonical()), address.port()),
         Err(_) => {
             let (host, port) = value.rsplit_once(':')?;
-            (Host::Name(host_name(host)?), port.parse().ok()?)
+            (Host::Name(parse_hostname(host)?), port.parse().ok()?)
         }
     };
     Some(Endpoint {
@@ -379,13 +379,13 @@ pub(super) fn endpoint(key_name: &str, value: Option<&str>) -> Option<Endpoint> 
         direct: None,
         on_bridge: false,
         expires: false,
-        claim: Claim::default(),
+        claim: AddressClaim::default(),
         round_robin: RoundRobinCounters::default(),
     })
 }
 
 /// Parses a hostname: letters, digits and dashes, with a non-numeric last label to rule out IP addresses.
-fn host_name(text: &str) -> Option<Name> {
+fn parse_hostname(text: &str) -> Option<Name> {
     let text = text.strip_suffix('.').unwrap_or(text);
     let is_valid = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
     let last = text.rsplit('.').next()?;
@@ -405,7 +405,7 @@ mod tests {
         serde_json::from_value(document).expect("a node")
     }
 
-    fn change(services: &SharedServices, action: &str, changed: serde_json::Value) {
+    fn apply_test_event(services: &SharedServices, action: &str, changed: serde_json::Value) {
         let event = json!({"action": action, "node": changed});
         services.apply_event(&KeyAnswer {
             event: serde_json::from_value(event).expect("an event"),
@@ -439,23 +439,23 @@ mod tests {
         services.replace(None);
         assert_eq!(dump(&services), "");
         let file = |key: &str, value: &str| json!({"key": format!("/a/services/{key}"), "value": value});
-        change(&services, "set", file("Web/80-tcp", "10.0.0.2:80"));
-        change(&services, "create", file("web/80-tcp.0123", "10.0.0.3:80"));
-        change(&services, "set", file("db/1-tcp", "[fd00::1]:2"));
+        apply_test_event(&services, "set", file("Web/80-tcp", "10.0.0.2:80"));
+        apply_test_event(&services, "create", file("web/80-tcp.0123", "10.0.0.3:80"));
+        apply_test_event(&services, "set", file("db/1-tcp", "[fd00::1]:2"));
         assert_eq!(dump(&services), "db:1=fd00::1:2 web:80=10.0.0.2:80 web:80=10.0.0.3:80");
-        change(&services, "compareAndSwap", file("db/1-tcp", "secret"));
-        change(&services, "update", json!({"key": "/a/services/web", "dir": true}));
-        change(&services, "expire", json!({"key": "/a/services/Web/80-tcp"}));
+        apply_test_event(&services, "compareAndSwap", file("db/1-tcp", "secret"));
+        apply_test_event(&services, "update", json!({"key": "/a/services/web", "dir": true}));
+        apply_test_event(&services, "expire", json!({"key": "/a/services/Web/80-tcp"}));
         assert_eq!(dump(&services), "web:80=10.0.0.3:80");
         services.replace(Some(&node(json!({"key": "/a/services", "dir": true, "nodes": [
             {"key": "/a/services/api", "dir": true, "nodes": [file("api/80-tcp", "10.0.0.4:80")]},
             file("note", "10.0.0.5:80"),
         ]}))));
         assert_eq!(dump(&services), "api:80=10.0.0.4:80");
-        change(&services, "set", file("apis/80-tcp", "10.0.0.6:80"));
-        change(&services, "delete", json!({"key": "/a/services/api", "dir": true}));
+        apply_test_event(&services, "set", file("apis/80-tcp", "10.0.0.6:80"));
+        apply_test_event(&services, "delete", json!({"key": "/a/services/api", "dir": true}));
         assert_eq!(dump(&services), "apis:80=10.0.0.6:80");
-        change(&services, "delete", json!({"key": "/a", "dir": true}));
+        apply_test_event(&services, "delete", json!({"key": "/a", "dir": true}));
         assert_eq!(dump(&services), "");
     }
 
@@ -479,14 +479,14 @@ mod tests {
             ("/80-tcp", "10.0.0.2:80"),
             (&format!("/{long}/80-tcp"), "10.0.0.2:80"),
         ] {
-            change(&services, "set", json!({"key": key, "value": value}));
+            apply_test_event(&services, "set", json!({"key": key, "value": value}));
             assert_eq!(dump(&services), "", "{key} {value}");
         }
         for (value, wanted) in [
             ("a.example:8000", "web:80=a.example.:8000"),
             ("[::ffff:10.0.0.2]:80", "web:80=10.0.0.2:80"),
         ] {
-            change(&services, "set", json!({"key": "/web/80-tcp", "value": value}));
+            apply_test_event(&services, "set", json!({"key": "/web/80-tcp", "value": value}));
             assert_eq!(dump(&services), wanted);
         }
     }

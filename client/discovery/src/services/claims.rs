@@ -25,7 +25,7 @@ pub(crate) enum AddressOwner {
 
 /// Ownership and reachability of a registered address.
 #[derive(Debug, Default)]
-pub(crate) struct Claim {
+pub(crate) struct AddressClaim {
     pub owner: AddressOwner,
     pub reachability: Reachability,
     /// The owner's hostname, for messages.
@@ -54,7 +54,7 @@ impl fmt::Debug for LocalContainers {
     }
 }
 
-impl Claim {
+impl AddressClaim {
     pub(crate) fn new(owner: AddressOwner, reachability: Reachability, host: &str) -> Self {
         Self {
             owner,
@@ -153,9 +153,9 @@ fn has_address(container: &Registration, address: IpAddr) -> bool {
 }
 
 /// Extracts the short container ID from a `PORT-PROTOCOL.ID` key name, if present.
-pub(super) fn id_of(key_name: &str) -> Option<&str> {
+pub(super) fn container_id_in_key(key_name: &str) -> Option<&str> {
     let (_, id) = key_name.split_once('.')?;
-    (id.len() == crate::announce::SHORT_ID).then_some(id)
+    (id.len() == crate::announce::SHORT_ID_LEN).then_some(id)
 }
 
 #[cfg(test)]
@@ -200,11 +200,11 @@ mod tests {
     #[test]
     fn instance_documents_determine_key_owner() {
         let claim =
-            |id: &str, reachability| Claim::new(AddressOwner::Containers(vec![id.to_owned()]), reachability, id);
+            |id: &str, reachability| AddressClaim::new(AddressOwner::Containers(vec![id.to_owned()]), reachability, id);
         let (local, remote) = (claim("a", Reachability::Reachable), claim("b", Reachability::Shadowed));
         let both = [&local, &remote];
-        let of = |claims: &[&Claim], id, service| {
-            let claim = Claim::merge(claims, id, service);
+        let of = |claims: &[&AddressClaim], id, service| {
+            let claim = AddressClaim::merge(claims, id, service);
             (claim.owner, claim.reachability)
         };
         let containers = |ids: &[&str]| AddressOwner::Containers(ids.iter().map(|id| (*id).to_owned()).collect());
@@ -225,7 +225,7 @@ mod tests {
             (AddressOwner::AnyOfService("web".to_owned()), Reachability::Reachable)
         );
         assert_eq!(of(&[], None, None), (AddressOwner::Trusted, Reachability::Reachable));
-        let process = Claim::default();
+        let process = AddressClaim::default();
         assert_eq!(
             of(&[&process], Some("c"), Some("web")),
             (AddressOwner::Trusted, Reachability::Reachable)

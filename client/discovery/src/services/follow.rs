@@ -63,7 +63,7 @@ impl WatchedDirectory {
 
 /// Syncs the cache forever. While the store is unreachable or has no leader, the cache keeps its contents and
 /// is marked stale.
-pub async fn follow(store: EtcdClient, services: SharedServices) {
+pub async fn sync_service_cache(store: EtcdClient, services: SharedServices) {
     let store = store
         .with_limit(MAX_REQUEST_TIMEOUT)
         .keeping_connections_for(IDLE_CONNECTION_TIMEOUT);

@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use berth_wire::etcd::Node;
 
-use super::cache::{Endpoint, Host, endpoint};
-use super::claims::{AddressOwner, Claim};
+use super::cache::{Endpoint, Host, parse_endpoint};
+use super::claims::{AddressClaim, AddressOwner};
 use crate::announce::{HEALTHY, InstanceDocument, PortDocument};
-use crate::reachability::{Reachability, bridge_reachability, own_network};
+use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
 
 /// A healthy, discoverable instance of a service.
 #[derive(Debug)]
@@ -170,7 +170,7 @@ pub(super) fn parse_documents<'a>(directory: &str, nodes: impl Iterator<Item = &
     let mut documents: Documents = nodes
         .filter_map(|node| {
             let service = service_of(directory, &node.key)?.to_ascii_lowercase();
-            Some((service, node.key.clone(), instance(node.value.as_deref()?)?))
+            Some((service, node.key.clone(), parse_instance(node.value.as_deref()?)?))
         })
         .collect();
     let bridge_addresses = documents
@@ -189,7 +189,7 @@ fn service_of<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     (!id.contains('/')).then_some(service)
 }
 
-fn instance(text: &str) -> Option<Instance> {
+fn parse_instance(text: &str) -> Option<Instance> {
     let document: InstanceDocument = serde_json::from_str(text).ok()?;
     let ports = document.ports.iter();
     let endpoints = ports.filter_map(|port| port_endpoint(&document, port)).collect();
@@ -205,15 +205,19 @@ fn instance(text: &str) -> Option<Instance> {
 
 fn port_endpoint(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     let place = format!("{}-{}", port.port, port.protocol);
-    let mut endpoint = endpoint(&place, Some(port.address.as_str()))?;
+    let mut endpoint = parse_endpoint(&place, Some(port.address.as_str()))?;
     // Non-container processes have no image.
     let owner = if document.image.is_empty() {
         AddressOwner::Trusted
     } else {
         AddressOwner::Containers(vec![document.id.clone()])
     };
-    endpoint.claim = Claim::new(owner, Reachability::Reachable, &document.host);
+    endpoint.claim = AddressClaim::new(owner, Reachability::Reachable, &document.host);
     endpoint.on_bridge = port.bridge;
-    endpoint.direct = port.direct.parse().ok().filter(|_| document.network == own_network());
+    endpoint.direct = port
+        .direct
+        .parse()
+        .ok()
+        .filter(|_| document.network == own_network_namespace_id());
     Some(endpoint)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use http::{HeaderName, HeaderValue, Method};
 use tokio::io::AsyncRead;
 
-use super::{API, EngineClient, to_json};
+use super::{API_PREFIX, EngineClient, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::LineStream;
@@ -50,21 +50,21 @@ impl EngineClient {
         R: AsyncRead + Send + Unpin + 'static,
     {
         let mut query = Query::new();
-        query.pair("dockerfile", &options.dockerfile);
+        query.add_param("dockerfile", &options.dockerfile);
         for name in &options.names {
-            query.pair("t", name);
+            query.add_param("t", name);
         }
-        query.pair("buildargs", &to_json(&options.arguments)?);
-        query.pair("labels", &to_json(&options.labels)?);
-        query.optional("target", options.target.as_deref());
-        query.optional("networkmode", options.network.as_deref());
+        query.add_param("buildargs", &to_json(&options.arguments)?);
+        query.add_param("labels", &to_json(&options.labels)?);
+        query.add_optional("target", options.target.as_deref());
+        query.add_optional("networkmode", options.network.as_deref());
         for host in &options.hosts {
-            query.pair("extrahosts", host);
+            query.add_param("extrahosts", host);
         }
-        query.flag("nocache", options.no_cache);
-        query.flag("pull", options.pull);
-        query.optional("platform", options.platform.as_deref());
-        let mut call = Call::new(Method::POST, query.append_to(&format!("{API}/build")));
+        query.add_flag("nocache", options.no_cache);
+        query.add_flag("pull", options.pull);
+        query.add_optional("platform", options.platform.as_deref());
+        let mut call = Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/build")));
         let headers = [
             ("x-registry-config", &options.registries),
             ("x-berth-secrets", &options.secrets),

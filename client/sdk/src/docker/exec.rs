@@ -3,7 +3,7 @@
 use berth_wire::docker::{ExecConfig, ExecInspect, ExecStart, IdResponse};
 use http::Method;
 
-use super::{API, EngineClient, check_status, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, escape, to_json};
 use crate::console::Size;
 use crate::error::SdkError;
 use crate::etcd::Query;
@@ -16,7 +16,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the container is not running or is paused.
     pub async fn create_exec(&self, container: &str, config: &ExecConfig) -> Result<String, SdkError> {
-        let path = format!("{API}/containers/{}/exec", escape(container));
+        let path = format!("{API_PREFIX}/containers/{}/exec", escape(container));
         let call = Call::new(Method::POST, path).body("application/json", to_json(config)?);
         let created: IdResponse = self.request_json(call).await?;
         Ok(created.id)
@@ -27,7 +27,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn start_exec(&self, id: &str, start: &ExecStart) -> Result<Attached, SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/exec/{}/start", escape(id)));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/exec/{}/start", escape(id)));
         self.upgrade(call.body("application/json", to_json(start)?)).await
     }
 
@@ -40,7 +40,7 @@ impl EngineClient {
             detach: true,
             ..ExecStart::default()
         };
-        let call = Call::new(Method::POST, format!("{API}/exec/{}/start", escape(id)));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/exec/{}/start", escape(id)));
         let call = call.body("application/json", to_json(&start)?);
         let reply = self.transport.send(call).await?;
         check_status(&self.transport, &reply)
@@ -67,7 +67,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn resize_exec(&self, id: &str, size: Size) -> Result<(), SdkError> {
-        let path = size_query(size).append_to(&format!("{API}/exec/{}/resize", escape(id)));
+        let path = size_query(size).append_to(&format!("{API_PREFIX}/exec/{}/resize", escape(id)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -75,7 +75,7 @@ impl EngineClient {
 
 fn size_query(size: Size) -> Query {
     let mut query = Query::new();
-    query.optional("h", Some(size.rows));
-    query.optional("w", Some(size.columns));
+    query.add_optional("h", Some(size.rows));
+    query.add_optional("w", Some(size.columns));
     query
 }

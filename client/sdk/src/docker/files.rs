@@ -6,7 +6,7 @@ use berth_wire::docker::{FileChange, IdResponse, PathStat};
 use http::Method;
 use tokio::io::AsyncRead;
 
-use super::{API, EngineClient, check_status, escape, parse_json};
+use super::{API_PREFIX, EngineClient, check_status, escape, parse_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::ArchiveStream;
@@ -50,16 +50,17 @@ impl EngineClient {
             Some(text) => {
                 let bytes = BASE64_STANDARD
                     .decode(text)
-                    .map_err(|_| self.transport.unexpected(&reply))?;
+                    .map_err(|_| self.transport.unexpected_response_error(&reply))?;
                 let stat = serde_json::from_slice(&bytes);
-                stat.map(Some).map_err(|_| self.transport.unexpected(&reply))
+                stat.map(Some)
+                    .map_err(|_| self.transport.unexpected_response_error(&reply))
             }
             // A HEAD response has no body to tell a missing path from a missing container, so the caller must
             // check that the container exists.
             None if reply.status == http::StatusCode::NOT_FOUND => Ok(None),
             None => {
                 check_status(&self.transport, &reply)?;
-                Err(self.transport.unexpected(&reply))
+                Err(self.transport.unexpected_response_error(&reply))
             }
         }
     }
@@ -96,7 +97,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn export(&self, container: &str) -> Result<ArchiveStream, SdkError> {
-        let path = format!("{API}/containers/{}/export", escape(container));
+        let path = format!("{API_PREFIX}/containers/{}/export", escape(container));
         self.stream(Call::new(Method::GET, path)).await.map(ArchiveStream::new)
     }
 
@@ -116,18 +117,18 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn commit(&self, container: &str, options: &CommitOptions) -> Result<String, SdkError> {
         let mut query = Query::new();
-        query.pair("container", container);
-        query.optional("repo", options.repository.as_deref());
-        query.optional("tag", options.tag.as_deref());
-        query.optional("author", options.author.as_deref());
-        query.optional("comment", options.comment.as_deref());
+        query.add_param("container", container);
+        query.add_optional("repo", options.repository.as_deref());
+        query.add_optional("tag", options.tag.as_deref());
+        query.add_optional("author", options.author.as_deref());
+        query.add_optional("comment", options.comment.as_deref());
         for change in &options.changes {
-            query.pair("changes", change);
+            query.add_param("changes", change);
         }
         if !options.pause {
-            query.pair("pause", "0");
+            query.add_param("pause", "0");
         }
-        let call = Call::new(Method::POST, query.append_to(&format!("{API}/commit")));
+        let call = Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/commit")));
         let reply = self.transport.send(call.body("application/json", "{}")).await?;
         check_status(&self.transport, &reply)?;
         let created: IdResponse = parse_json(&self.transport, &reply)?;
@@ -137,9 +138,9 @@ impl EngineClient {
 
 fn archive_path(container: &str, path: &str, flags: &[&str]) -> String {
     let mut query = Query::new();
-    query.pair("path", path);
+    query.add_param("path", path);
     for flag in flags {
-        query.flag(flag, true);
+        query.add_flag(flag, true);
     }
-    query.append_to(&format!("{API}/containers/{}/archive", escape(container)))
+    query.append_to(&format!("{API_PREFIX}/containers/{}/archive", escape(container)))
 }

@@ -5,7 +5,7 @@ use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{API, EngineClient, check_status, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, escape, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -17,7 +17,7 @@ impl EngineClient {
     /// Connection or API errors; 503 if the host is already in a cluster.
     pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
         let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
-        let call = Call::new(Method::POST, format!("{API}/swarm/init"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/swarm/init"));
         self.request_json(call.body("application/json", body.to_string())).await
     }
 
@@ -35,7 +35,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn withdraw_join_token(&self) -> Result<(), SdkError> {
-        let path = format!("{API}/swarm/update?version=1&rotateWorkerToken=true");
+        let path = format!("{API_PREFIX}/swarm/update?version=1&rotateWorkerToken=true");
         let call = Call::new(Method::POST, path).body("application/json", "{}");
         let reply = self.transport.send(call).await?;
         check_status(&self.transport, &reply)
@@ -46,7 +46,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors. The cluster keeps working after a failure, and the request can be retried.
     pub async fn replace_authority(&self) -> Result<Vec<String>, SdkError> {
-        self.request_json(Call::new(Method::POST, format!("{API}/berth/authority")))
+        self.request_json(Call::new(Method::POST, format!("{API_PREFIX}/berth/authority")))
             .await
     }
 
@@ -67,7 +67,7 @@ impl EngineClient {
     }
 
     async fn post_json(&self, path: &str, document: &impl Serialize) -> Result<(), SdkError> {
-        let call = Call::new(Method::POST, format!("{API}{path}")).body("application/json", to_json(document)?);
+        let call = Call::new(Method::POST, format!("{API_PREFIX}{path}")).body("application/json", to_json(document)?);
         let reply = self.transport.send(call).await?;
         check_status(&self.transport, &reply)
     }
@@ -93,7 +93,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn remove_machine(&self, name: &str) -> Result<(), SdkError> {
-        let path = format!("{API}/berth/machines/{}", escape(name));
+        let path = format!("{API_PREFIX}/berth/machines/{}", escape(name));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -153,7 +153,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn leave_with_notes(&self, force: bool) -> Result<Vec<String>, SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/swarm/leave?force={force}"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/swarm/leave?force={force}"));
         let response = self.transport.send(call).await?;
         check_status(&self.transport, &response)?;
         let mut document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -175,8 +175,8 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn remove_host(&self, host: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.flag("force", force);
-        let path = query.append_to(&format!("{API}/nodes/{}", escape(host)));
+        query.add_flag("force", force);
+        let path = query.append_to(&format!("{API_PREFIX}/nodes/{}", escape(host)));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }

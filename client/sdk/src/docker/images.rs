@@ -6,7 +6,7 @@ use berth_wire::docker::{
 use http::{HeaderName, HeaderValue, Method};
 use tokio::io::AsyncRead;
 
-use super::{API, EngineClient, check_status, escape, filters, to_json};
+use super::{API_PREFIX, EngineClient, check_status, encode_filters, escape, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::{ArchiveStream, LineStream};
@@ -43,7 +43,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn images(&self, wanted: &[(String, String)]) -> Result<Vec<ImageSummary>, SdkError> {
         let mut query = Query::new();
-        query.optional("filters", filters(wanted)?);
+        query.add_optional("filters", encode_filters(wanted)?);
         self.get("/images/json", &query).await
     }
 
@@ -62,9 +62,9 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn tag(&self, image: &str, repository: &str, tag: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.pair("repo", repository);
-        query.pair("tag", tag);
-        let path = query.append_to(&format!("{API}/images/{}/tag", escape(image)));
+        query.add_param("repo", repository);
+        query.add_param("tag", tag);
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}/tag", escape(image)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -75,8 +75,8 @@ impl EngineClient {
     /// Connection or API errors; 409 if a container uses the image.
     pub async fn remove_image(&self, image: &str, force: bool) -> Result<Vec<ImageDeleteItem>, SdkError> {
         let mut query = Query::new();
-        query.flag("force", force);
-        let path = query.append_to(&format!("{API}/images/{}", escape(image)));
+        query.add_flag("force", force);
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}", escape(image)));
         self.request_json(Call::new(Method::DELETE, path)).await
     }
 
@@ -85,14 +85,14 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the image is not in the registry or access is denied.
     pub async fn pull(&self, options: &PullOptions) -> Result<LineStream, SdkError> {
-        let (name, version) = split(&options.reference);
+        let (name, version) = split_image_reference(&options.reference);
         let mut query = Query::new();
-        query.pair("fromImage", name);
+        query.add_param("fromImage", name);
         if !options.all_tags {
-            query.pair("tag", version.unwrap_or("latest"));
+            query.add_param("tag", version.unwrap_or("latest"));
         }
-        query.optional("platform", options.platform.as_deref());
-        let call = Call::new(Method::POST, query.append_to(&format!("{API}/images/create")));
+        query.add_optional("platform", options.platform.as_deref());
+        let call = Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/images/create")));
         self.stream(with_credentials(call, options.credentials.as_deref()))
             .await
             .map(LineStream::new)
@@ -108,12 +108,12 @@ impl EngineClient {
         all_tags: bool,
         credentials: Option<&str>,
     ) -> Result<LineStream, SdkError> {
-        let (name, version) = split(reference);
+        let (name, version) = split_image_reference(reference);
         let mut query = Query::new();
         if !all_tags {
-            query.pair("tag", version.unwrap_or("latest"));
+            query.add_param("tag", version.unwrap_or("latest"));
         }
-        let path = query.append_to(&format!("{API}/images/{}/push", escape(name)));
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}/push", escape(name)));
         let call = Call::new(Method::POST, path);
         self.stream(with_credentials(call, credentials))
             .await
@@ -125,7 +125,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 401 if the credentials are invalid.
     pub async fn login(&self, credentials: &serde_json::Value) -> Result<LoginResponse, SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/auth"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/auth"));
         self.request_json(call.body("application/json", to_json(credentials)?))
             .await
     }
@@ -143,10 +143,10 @@ impl EngineClient {
         credentials: Option<&str>,
     ) -> Result<Vec<SearchResult>, SdkError> {
         let mut query = Query::new();
-        query.pair("term", term);
-        query.pair("limit", &limit.to_string());
-        query.optional("filters", filters(wanted)?);
-        let call = Call::new(Method::GET, query.append_to(&format!("{API}/images/search")));
+        query.add_param("term", term);
+        query.add_param("limit", &limit.to_string());
+        query.add_optional("filters", encode_filters(wanted)?);
+        let call = Call::new(Method::GET, query.append_to(&format!("{API_PREFIX}/images/search")));
         self.request_json(with_credentials(call, credentials)).await
     }
 
@@ -166,11 +166,14 @@ impl EngineClient {
     pub async fn save(&self, images: &[String]) -> Result<ArchiveStream, SdkError> {
         let mut query = Query::new();
         for image in images {
-            query.pair("names", image);
+            query.add_param("names", image);
         }
-        self.stream(Call::new(Method::GET, query.append_to(&format!("{API}/images/get"))))
-            .await
-            .map(ArchiveStream::new)
+        self.stream(Call::new(
+            Method::GET,
+            query.append_to(&format!("{API_PREFIX}/images/get")),
+        ))
+        .await
+        .map(ArchiveStream::new)
     }
 
     /// Loads images from an archive. The returned lines name the loaded images.
@@ -182,8 +185,8 @@ impl EngineClient {
         R: AsyncRead + Send + Unpin + 'static,
     {
         let mut query = Query::new();
-        query.flag("quiet", quiet);
-        let call = Call::new(Method::POST, query.append_to(&format!("{API}/images/load")));
+        query.add_flag("quiet", quiet);
+        let call = Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/images/load")));
         self.stream_archive(call, archive).await.map(LineStream::new)
     }
 
@@ -195,7 +198,7 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let reply = self.send_archive(import_from("-", options), archive).await?;
+        let reply = self.send_archive(import_request("-", options), archive).await?;
         check_status(&self.transport, &reply)?;
         parse_import_result(&self.transport, &reply)
     }
@@ -205,27 +208,27 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn import_url(&self, url: &str, options: &ImportOptions) -> Result<String, SdkError> {
-        let response = self.stream(import_from(url, options)).await?;
+        let response = self.stream(import_request(url, options)).await?;
         let reply = self.transport.collect(response).await?;
         parse_import_result(&self.transport, &reply)
     }
 }
 
-fn import_from(source: &str, options: &ImportOptions) -> Call {
+fn import_request(source: &str, options: &ImportOptions) -> Call {
     let mut query = Query::new();
-    query.pair("fromSrc", source);
-    query.optional("repo", options.reference.as_deref());
-    query.optional("message", options.message.as_deref());
+    query.add_param("fromSrc", source);
+    query.add_optional("repo", options.reference.as_deref());
+    query.add_optional("message", options.message.as_deref());
     for change in &options.changes {
-        query.pair("changes", change);
+        query.add_param("changes", change);
     }
-    Call::new(Method::POST, query.append_to(&format!("{API}/images/create")))
+    Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/images/create")))
 }
 
 /// Splits an image reference into repository and tag or digest.
-fn split(reference: &str) -> (&str, Option<&str>) {
+fn split_image_reference(reference: &str) -> (&str, Option<&str>) {
     if let Some((name, digest)) = reference.split_once('@') {
-        let (name, _) = split(name);
+        let (name, _) = split_image_reference(name);
         return (name, Some(digest));
     }
     match reference.rsplit_once(':') {
@@ -246,7 +249,8 @@ fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, 
     let text = reply.text();
     let mut id = None;
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let message: ProgressMessage = serde_json::from_str(line).map_err(|_| transport.unexpected(reply))?;
+        let message: ProgressMessage =
+            serde_json::from_str(line).map_err(|_| transport.unexpected_response_error(reply))?;
         if let Some(message) = message.error {
             return Err(SdkError::Engine {
                 status: reply.status.as_u16(),
@@ -255,5 +259,5 @@ fn parse_import_result(transport: &Transport, reply: &Answer) -> Result<String, 
         }
         id = message.status.or(id);
     }
-    id.ok_or_else(|| transport.unexpected(reply))
+    id.ok_or_else(|| transport.unexpected_response_error(reply))
 }

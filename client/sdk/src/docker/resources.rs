@@ -10,7 +10,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{API, EngineClient, check_status, escape, filters, to_json};
+use super::{API_PREFIX, EngineClient, check_status, encode_filters, escape, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -60,7 +60,7 @@ impl EngineClient {
     /// Connection or API errors; 409 if the name is in use.
     pub async fn rename(&self, container: &str, name: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.pair("name", name);
+        query.add_param("name", name);
         self.container_action(container, "/rename", &query).await
     }
 
@@ -69,7 +69,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn update(&self, container: &str, changes: &HostConfig) -> Result<UpdateResponse, SdkError> {
-        let path = format!("{API}/containers/{}/update", escape(container));
+        let path = format!("{API_PREFIX}/containers/{}/update", escape(container));
         let call = Call::new(Method::POST, path);
         self.request_json(call.body("application/json", to_json(changes)?))
             .await
@@ -81,7 +81,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn volumes(&self, wanted: &[(String, String)]) -> Result<Vec<VolumeResource>, SdkError> {
         let mut query = Query::new();
-        query.optional("filters", filters(wanted)?);
+        query.add_optional("filters", encode_filters(wanted)?);
         let list: VolumeList = self.get("/volumes", &query).await?;
         Ok(list.volumes)
     }
@@ -99,7 +99,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn create_volume(&self, request: &VolumeCreate) -> Result<VolumeResource, SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/volumes/create"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/volumes/create"));
         self.request_json(call.body("application/json", to_json(request)?))
             .await
     }
@@ -110,8 +110,8 @@ impl EngineClient {
     /// Connection or API errors; 409 if a container uses the volume.
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
-        query.flag("force", force);
-        self.delete(query.append_to(&format!("{API}/volumes/{}", escape(name))))
+        query.add_flag("force", force);
+        self.delete(query.append_to(&format!("{API_PREFIX}/volumes/{}", escape(name))))
             .await
     }
 
@@ -121,7 +121,7 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn networks(&self, wanted: &[(String, String)]) -> Result<Vec<NetworkResource>, SdkError> {
         let mut query = Query::new();
-        query.optional("filters", filters(wanted)?);
+        query.add_optional("filters", encode_filters(wanted)?);
         self.get("/networks", &query).await
     }
 
@@ -138,7 +138,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the name is in use.
     pub async fn create_network(&self, options: &NetworkOptions) -> Result<String, SdkError> {
-        let config: Vec<Value> = options.subnets.iter().map(subnet).collect();
+        let config: Vec<Value> = options.subnets.iter().map(ipam_config_entry).collect();
         let request = json!({
             "Name": options.name,
             "CheckDuplicate": true,
@@ -150,7 +150,7 @@ impl EngineClient {
             "Options": options.options,
             "Labels": options.labels,
         });
-        let call = Call::new(Method::POST, format!("{API}/networks/create"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/networks/create"));
         let created: berth_wire::docker::IdResponse = self
             .request_json(call.body("application/json", to_json(&request)?))
             .await?;
@@ -162,7 +162,7 @@ impl EngineClient {
     /// # Errors
     /// Same errors as [`Self::create_network`].
     pub async fn create_network_of(&self, request: &NetworkCreate) -> Result<String, SdkError> {
-        let call = Call::new(Method::POST, format!("{API}/networks/create"));
+        let call = Call::new(Method::POST, format!("{API_PREFIX}/networks/create"));
         let created: berth_wire::docker::IdResponse = self
             .request_json(call.body("application/json", to_json(request)?))
             .await?;
@@ -174,7 +174,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 403 if containers are still connected.
     pub async fn remove_network(&self, name: &str) -> Result<(), SdkError> {
-        self.delete(format!("{API}/networks/{}", escape(name))).await
+        self.delete(format!("{API_PREFIX}/networks/{}", escape(name))).await
     }
 
     /// Connects a container to a network.
@@ -196,7 +196,7 @@ impl EngineClient {
             endpoint.insert("Aliases".to_owned(), options.aliases.clone().into());
         }
         let request = json!({ "Container": container, "EndpointConfig": endpoint });
-        self.post(format!("{API}/networks/{}/connect", escape(network)), &request)
+        self.post(format!("{API_PREFIX}/networks/{}/connect", escape(network)), &request)
             .await
     }
 
@@ -206,8 +206,11 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn disconnect(&self, network: &str, container: &str, force: bool) -> Result<(), SdkError> {
         let request = json!({ "Container": container, "Force": force });
-        self.post(format!("{API}/networks/{}/disconnect", escape(network)), &request)
-            .await
+        self.post(
+            format!("{API_PREFIX}/networks/{}/disconnect", escape(network)),
+            &request,
+        )
+        .await
     }
 
     /// Disk usage, as in `docker system df`.
@@ -257,8 +260,8 @@ impl EngineClient {
         wanted: &[(String, String)],
     ) -> Result<T, SdkError> {
         let mut query = Query::new();
-        query.optional("filters", filters(wanted)?);
-        let path = query.append_to(&format!("{API}/{resource}/prune"));
+        query.add_optional("filters", encode_filters(wanted)?);
+        let path = query.append_to(&format!("{API_PREFIX}/{resource}/prune"));
         self.request_json(Call::new(Method::POST, path)).await
     }
 
@@ -274,7 +277,7 @@ impl EngineClient {
     }
 }
 
-fn subnet((subnet, gateway, range): &(String, Option<String>, Option<String>)) -> Value {
+fn ipam_config_entry((subnet, gateway, range): &(String, Option<String>, Option<String>)) -> Value {
     let mut entry = Map::new();
     entry.insert("Subnet".to_owned(), subnet.clone().into());
     for (name, value) in [("Gateway", gateway), ("IPRange", range)] {

@@ -29,7 +29,7 @@ impl EngineClient {
     /// Connection or API errors; 409 if the container is not running.
     pub async fn top(&self, container: &str, arguments: &str) -> Result<TopResponse, SdkError> {
         let mut query = Query::new();
-        query.optional("ps_args", Some(arguments).filter(|text| !text.is_empty()));
+        query.add_optional("ps_args", Some(arguments).filter(|text| !text.is_empty()));
         self.get(&format!("/containers/{}/top", escape(container)), &query)
             .await
     }
@@ -40,8 +40,8 @@ impl EngineClient {
     /// If the connection fails or the engine returns an error.
     pub async fn stats(&self, container: &str) -> Result<ContainerStats, SdkError> {
         let mut query = Query::new();
-        query.optional("stream", Some("0"));
-        query.flag("one-shot", true);
+        query.add_optional("stream", Some("0"));
+        query.add_flag("one-shot", true);
         self.get(&format!("/containers/{}/stats", escape(container)), &query)
             .await
     }

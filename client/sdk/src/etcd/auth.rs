@@ -82,7 +82,9 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`]; also fails if one of the user's roles does not exist.
     pub async fn user(&self, name: &str) -> Result<User, MembersError> {
-        let reply = self.auth_request(&Method::GET, &path("users", name), None).await?;
+        let reply = self
+            .auth_request(&Method::GET, &auth_resource_path("users", name), None)
+            .await?;
         self.decode::<FullUser>(&reply).map(User::from)
     }
 
@@ -91,7 +93,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn put_user(&self, change: &UserChange) -> Result<(), MembersError> {
-        let path = path("users", &change.user);
+        let path = auth_resource_path("users", &change.user);
         self.auth_request(&Method::PUT, &path, to_json(change)).await.map(drop)
     }
 
@@ -100,7 +102,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_user(&self, name: &str) -> Result<(), MembersError> {
-        self.auth_request(&Method::DELETE, &path("users", name), None)
+        self.auth_request(&Method::DELETE, &auth_resource_path("users", name), None)
             .await
             .map(drop)
     }
@@ -120,7 +122,9 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn role(&self, name: &str) -> Result<Role, MembersError> {
-        let reply = self.auth_request(&Method::GET, &path("roles", name), None).await?;
+        let reply = self
+            .auth_request(&Method::GET, &auth_resource_path("roles", name), None)
+            .await?;
         self.decode(&reply)
     }
 
@@ -133,7 +137,7 @@ impl EtcdClient {
             role: name.to_owned(),
             permissions,
         };
-        self.auth_request(&Method::PUT, &path("roles", name), to_json(&role))
+        self.auth_request(&Method::PUT, &auth_resource_path("roles", name), to_json(&role))
             .await
             .map(drop)
     }
@@ -143,7 +147,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn change_role(&self, change: &RoleChange) -> Result<Role, MembersError> {
-        let path = path("roles", &change.role);
+        let path = auth_resource_path("roles", &change.role);
         let reply = self.auth_request(&Method::PUT, &path, to_json(change)).await?;
         self.decode(&reply)
     }
@@ -153,7 +157,7 @@ impl EtcdClient {
     /// # Errors
     /// Same errors as [`EtcdClient::set_auth`].
     pub async fn remove_role(&self, name: &str) -> Result<(), MembersError> {
-        self.auth_request(&Method::DELETE, &path("roles", name), None)
+        self.auth_request(&Method::DELETE, &auth_resource_path("roles", name), None)
             .await
             .map(drop)
     }
@@ -173,7 +177,7 @@ impl EtcdClient {
         if reply.status.is_success() {
             return Ok(reply);
         }
-        if super::no_leader(reply.status) {
+        if super::is_unavailable_status(reply.status) {
             return Err(self.unexpected_auth_response(&reply));
         }
         let error = serde_json::from_slice(&reply.body).unwrap_or_else(|_| AuthErrorBody {
@@ -191,12 +195,12 @@ impl EtcdClient {
 
     fn unexpected_auth_response(&self, reply: &Answer) -> MembersError {
         let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
-        MembersError::Unanswered(Failures::from(member.unexpected(reply)))
+        MembersError::Unanswered(Failures::from(member.unexpected_response_error(reply)))
     }
 }
 
 /// Percent-encodes the name, which is arbitrary user input.
-fn path(kind: &str, name: &str) -> String {
+fn auth_resource_path(kind: &str, name: &str) -> String {
     let name: String = percent_encoding::utf8_percent_encode(name, FORM_ENCODE_SET).collect();
     format!("/v2/auth/{kind}/{name}")
 }

@@ -78,7 +78,7 @@ impl EtcdClient {
                 });
             }
             match member.collect(response).await {
-                Ok(reply) => errors.push(member.unexpected(&reply)),
+                Ok(reply) => errors.push(member.unexpected_response_error(&reply)),
                 Err(error) => errors.push(error),
             }
         }

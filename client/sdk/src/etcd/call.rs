@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use http::Method;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
-use super::{EtcdClient, FORM_ENCODE_SET, FORM_TYPE, KeyAnswer, OutgoingRequest, PATH_ENCODE_SET, no_leader};
+use super::{
+    EtcdClient, FORM_ENCODE_SET, FORM_TYPE, KeyAnswer, OutgoingRequest, PATH_ENCODE_SET, is_unavailable_status,
+};
 use crate::error::SdkError;
 use crate::transport::Answer;
 
@@ -34,7 +36,7 @@ impl Failures {
     }
 
     /// Marks that failover stopped at the last error, because it is permanent or its outcome is unknown.
-    pub(super) fn stopped(mut self) -> Self {
+    pub(super) fn mark_failover_stopped(mut self) -> Self {
         self.stopped = true;
         self
     }
@@ -170,17 +172,17 @@ impl KeysCall {
 
     pub(super) fn path(&self) -> String {
         let mut path = String::from("/v2/keys");
-        path.extend(utf8_percent_encode(&canonical(&self.key), GO_PATH_ENCODE_SET));
+        path.extend(utf8_percent_encode(&normalize_key(&self.key), GO_PATH_ENCODE_SET));
         if !self.query.is_empty() {
             path.push('?');
-            path.push_str(&encoded(&self.query));
+            path.push_str(&form_encode(&self.query));
         }
         path
     }
 }
 
 /// Normalizes a key by resolving empty, `.` and `..` segments. Keeps a trailing slash.
-fn canonical(key: &str) -> String {
+fn normalize_key(key: &str) -> String {
     let mut parts = Vec::new();
     for part in key.split('/') {
         match part {
@@ -201,7 +203,7 @@ fn canonical(key: &str) -> String {
 }
 
 /// Form-encodes `name=value` pairs, with spaces as `+`.
-fn encoded(pairs: &BTreeMap<&'static str, String>) -> String {
+fn form_encode(pairs: &BTreeMap<&'static str, String>) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
         if !text.is_empty() {
@@ -226,7 +228,7 @@ impl EtcdClient {
     /// One error per member tried. A single [`SdkError::Store`] means that the store rejected the request.
     pub async fn send(&self, call: &KeysCall) -> Result<KeyAnswer, Failures> {
         let path = call.path();
-        let form = call.form.as_ref().map(encoded);
+        let form = call.form.as_ref().map(form_encode);
         let outgoing = OutgoingRequest {
             method: &call.method,
             path: &path,
@@ -261,7 +263,7 @@ impl EtcdClient {
 
     /// If the member cannot serve, starts the next request with another one, which may have a leader.
     pub(super) fn rotate_if_unavailable(&self, reply: &Answer) {
-        if no_leader(reply.status) {
+        if is_unavailable_status(reply.status) {
             self.preferred.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -288,6 +290,6 @@ mod tests {
             "/v2/keys/a?quorum=true&recursive=true&sorted=false"
         );
         let call = KeysCall::put("/a").form("value", "x y&z").form("ttl", 5);
-        assert_eq!(encoded(call.form.as_ref().expect("a form")), "ttl=5&value=x+y%26z");
+        assert_eq!(form_encode(call.form.as_ref().expect("a form")), "ttl=5&value=x+y%26z");
     }
 }

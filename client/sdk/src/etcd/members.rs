@@ -129,7 +129,7 @@ impl EtcdClient {
         match serde_json::from_slice(&reply.body) {
             Ok(HealthBody::Word(body)) => Ok(body.health == "true"),
             Ok(HealthBody::Truth { health }) => Ok(health),
-            Err(_) => Err(member.unexpected(&reply)),
+            Err(_) => Err(member.unexpected_response_error(&reply)),
         }
     }
 
@@ -183,7 +183,7 @@ impl EtcdClient {
         if reply.status.is_success() {
             return Ok(reply);
         }
-        if super::no_leader(reply.status) {
+        if super::is_unavailable_status(reply.status) {
             return Err(self.unexpected_members_response(&reply));
         }
         let error: MembersErrorBody = serde_json::from_slice(&reply.body).unwrap_or_else(|_| MembersErrorBody {
@@ -201,7 +201,7 @@ impl EtcdClient {
 
     fn unexpected_members_response(&self, reply: &Answer) -> MembersError {
         let member = self.member(self.preferred.load(Ordering::Relaxed));
-        MembersError::Unanswered(Failures::from(member.unexpected(reply)))
+        MembersError::Unanswered(Failures::from(member.unexpected_response_error(reply)))
     }
 }
 

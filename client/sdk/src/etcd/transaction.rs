@@ -26,12 +26,12 @@ impl EtcdClient {
         };
         let reply = self.send_with_failover(&outgoing).await.map_err(Failures::into_error)?;
         if reply.status.is_success() {
-            return serde_json::from_slice(&reply.body).map_err(|_| self.unexpected(&reply));
+            return serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_response_error(&reply));
         }
         let error = self.parse_error(&reply);
         if error.store_code() == Some(0) {
             // A body without an error code is not a keys API error.
-            return Err(self.unexpected(&reply));
+            return Err(self.unexpected_response_error(&reply));
         }
         Err(error)
     }

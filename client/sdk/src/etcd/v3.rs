@@ -86,7 +86,7 @@ impl V3Stream {
         let line = line.and_then(|line| line.ok_or(std::io::ErrorKind::UnexpectedEof.into()));
         let line = line.map_err(|error| broken(error.into()))?;
         let line: Value = serde_json::from_str(&line).map_err(|error| broken(error.into()))?;
-        match failure(&line) {
+        match parse_api_error(&line) {
             Some(failure) => Err(failure),
             None => Ok(json::from_value(&line["result"]).map_err(|why| broken(why.into()))?),
         }
@@ -113,12 +113,12 @@ impl EtcdClient {
         let reply = reply.map_err(Failures::into_error)?;
         self.rotate_if_unavailable(&reply);
         let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-        if let Some(failure) = failure(&document) {
+        if let Some(failure) = parse_api_error(&document) {
             return Err(failure);
         }
         let message = json::from_value(document.get("result").unwrap_or(&document)).ok();
         let message = message.filter(|_| reply.status == StatusCode::OK);
-        Ok(message.ok_or_else(|| self.unexpected(&reply))?)
+        Ok(message.ok_or_else(|| self.unexpected_response_error(&reply))?)
     }
 
     /// Calls a streaming method, such as `watch`, on the member that responded last.
@@ -132,7 +132,7 @@ impl EtcdClient {
         if response.status() != StatusCode::OK {
             let reply = member.collect(response).await?;
             let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-            return Err(failure(&document).unwrap_or_else(|| member.unexpected(&reply).into()));
+            return Err(parse_api_error(&document).unwrap_or_else(|| member.unexpected_response_error(&reply).into()));
         }
         Ok(V3Stream {
             lines: LineStream::new(response).with_max_line_bytes(MAX_LINE_BYTES),
@@ -155,7 +155,7 @@ fn post<'a>(path: &'a str, text: &'a str) -> OutgoingRequest<'a> {
 
 /// Extracts an API error from a JSON response. In streams it is nested under `error`, and etcd 3.4 and 3.5
 /// name the code `grpc_code`.
-fn failure(document: &Value) -> Option<V3Error> {
+fn parse_api_error(document: &Value) -> Option<V3Error> {
     let status = document
         .get("error")
         .filter(|inner| inner.is_object())

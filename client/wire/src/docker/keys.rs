@@ -2,7 +2,7 @@
 //! engine scan for them.
 
 /// The default sequence: ctrl-p, ctrl-q.
-const DEFAULT: [u8; 2] = [16, 17];
+const DEFAULT_DETACH_KEYS: [u8; 2] = [16, 17];
 
 /// Maximum number of keys in a detach sequence.
 const MAX_KEYS: usize = 64;
@@ -35,10 +35,10 @@ impl DetachKeys {
     pub fn parse(text: &str) -> Result<Self, DetachKeysError> {
         let invalid = || DetachKeysError(text.to_owned());
         let keys = match text {
-            "" => DEFAULT.to_vec(),
+            "" => DEFAULT_DETACH_KEYS.to_vec(),
             list => list
                 .split(',')
-                .map(key)
+                .map(parse_key)
                 .collect::<Option<Vec<u8>>>()
                 .ok_or_else(invalid)?,
         };
@@ -70,7 +70,7 @@ impl DetachKeys {
 }
 
 /// One character, or `ctrl-` with a letter or one of `@[\]^_`.
-fn key(text: &str) -> Option<u8> {
+fn parse_key(text: &str) -> Option<u8> {
     match (text.strip_prefix("ctrl-"), text.as_bytes()) {
         (Some(rest), _) => match rest.as_bytes() {
             [letter @ (b'a'..=b'z')] => Some(letter - b'a' + 1),
@@ -87,7 +87,7 @@ fn key(text: &str) -> Option<u8> {
 mod tests {
     use super::*;
 
-    fn typed(keys: &str, input: &[&str]) -> (String, bool) {
+    fn scan_input(keys: &str, input: &[&str]) -> (String, bool) {
         let mut keys = DetachKeys::parse(keys).expect("keys");
         let mut out = Vec::new();
         let found = input.iter().any(|chunk| keys.take(chunk.as_bytes(), &mut out));
@@ -106,7 +106,7 @@ mod tests {
             ("a,b", vec!["aab"], "a", true),
             ("ctrl-@,ctrl-_", vec!["\0\x1f"], "", true),
         ] {
-            assert_eq!(typed(keys, &input), (out.to_owned(), found), "{keys:?} {input:?}");
+            assert_eq!(scan_input(keys, &input), (out.to_owned(), found), "{keys:?} {input:?}");
         }
     }
 

@@ -28,9 +28,9 @@ const IRREGULAR: u32 = 1 << 19;
 const TYPE_MASK: u32 = DIRECTORY | SYMLINK | DEVICE | PIPE | SOCKET | CHAR_DEVICE | IRREGULAR;
 
 /// The only extended attribute that is kept in images.
-const CAPABILITIES: &str = "security.capability";
+const CAPABILITY_XATTR: &str = "security.capability";
 
-const NANOSECONDS: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 impl Stat {
     /// Whether this is a regular file with its own contents, as opposed to a hard link.
@@ -84,7 +84,7 @@ impl Stat {
 }
 
 /// Converts a tar entry's type and permissions to Go's `FileMode`.
-pub(crate) fn go_mode(kind: EntryType, mode: u32) -> u32 {
+pub(crate) fn to_go_file_mode(kind: EntryType, mode: u32) -> u32 {
     let kinds = [
         (kind.is_dir(), DIRECTORY),
         (kind.is_symlink(), SYMLINK),
@@ -133,7 +133,7 @@ impl Archive {
             self.write_header(stat, kind, path)
                 .map_err(|error| Status::new(Code::InvalidArgument, format!("{}: {error}", self.name)))?;
         }
-        Ok(self.take())
+        Ok(self.take_written_bytes())
     }
 
     fn write_header(&mut self, stat: &Stat, kind: EntryType, path: &Path) -> io::Result<()> {
@@ -142,10 +142,10 @@ impl Archive {
         header.set_mode(stat.permissions());
         header.set_uid(stat.uid.into());
         header.set_gid(stat.gid.into());
-        header.set_mtime(u64::try_from(stat.modified / NANOSECONDS).unwrap_or(0));
+        header.set_mtime(u64::try_from(stat.modified / NANOS_PER_SECOND).unwrap_or(0));
         header.set_size(0);
-        if let Some(capabilities) = stat.attributes.get(CAPABILITIES) {
-            let name = format!("SCHILY.xattr.{CAPABILITIES}");
+        if let Some(capabilities) = stat.attributes.get(CAPABILITY_XATTR) {
+            let name = format!("SCHILY.xattr.{CAPABILITY_XATTR}");
             self.builder
                 .append_pax_extensions([(name.as_str(), capabilities.as_slice())])?;
         }
@@ -183,7 +183,7 @@ impl Archive {
         Ok(())
     }
 
-    fn take(&mut self) -> Option<Bytes> {
+    fn take_written_bytes(&mut self) -> Option<Bytes> {
         let bytes = std::mem::take(self.builder.get_mut());
         Some(Bytes::from(bytes)).filter(|bytes| !bytes.is_empty())
     }
@@ -209,7 +209,7 @@ mod tests {
             mode,
             size,
             link: link.as_bytes().to_vec(),
-            modified: 7 * NANOSECONDS,
+            modified: 7 * NANOS_PER_SECOND,
             ..Stat::default()
         }
     }

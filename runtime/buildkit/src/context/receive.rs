@@ -66,7 +66,7 @@ impl FileReceiver {
     /// The next entry or chunk; `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<TransferItem>, Status> {
         loop {
-            if let Some(received) = self.take() {
+            if let Some(received) = self.take_ready_item() {
                 return Ok(Some(received));
             }
             if self.is_complete && self.waiting.is_empty() {
@@ -78,7 +78,7 @@ impl FileReceiver {
         }
     }
 
-    fn take(&mut self) -> Option<TransferItem> {
+    fn take_ready_item(&mut self) -> Option<TransferItem> {
         loop {
             let head = self.waiting.front_mut()?;
             if !head.is_emitted {

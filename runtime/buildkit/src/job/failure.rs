@@ -13,13 +13,13 @@ const SOURCE_TYPE_URL: &str = "github.com/moby/buildkit/errdefs.Source+json";
 
 /// The Dockerfile that an error refers to.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct DockerfileSource {
     name: String,
     text: Option<String>,
 }
 
-impl Source {
-    pub(super) fn of(request: &BuildRequest) -> Self {
+impl DockerfileSource {
+    pub(super) fn from_request(request: &BuildRequest) -> Self {
         Self {
             name: request.dockerfile.clone(),
             text: request.text.clone(),
@@ -27,7 +27,7 @@ impl Source {
     }
 
     /// Converts a build error to a gRPC status in BuildKit's wording, which users search for.
-    pub(super) fn status(&self, failure: &Failure) -> Status {
+    pub(super) fn to_grpc_status(&self, failure: &Failure) -> Status {
         let Failure::Build(failure) = failure else {
             return Status::new(Code::Unknown, failure.to_string());
         };
@@ -53,12 +53,12 @@ impl Source {
         };
         let status = Status::new(Code::Unknown, message);
         match (line, &self.text) {
-            (Some(line), Some(text)) => status.with_detail(self.location(line, text)),
+            (Some(line), Some(text)) => status.with_detail(self.location_detail(line, text)),
             _ => status,
         }
     }
 
-    fn location(&self, line: usize, text: &str) -> Any {
+    fn location_detail(&self, line: usize, text: &str) -> Any {
         let position = json!({ "line": line });
         let permit = json!({
             "info": { "filename": self.name, "data": BASE64_STANDARD.encode(text.as_bytes()), "language": "Dockerfile" },

@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 
 /// Maximum number of images, volumes or networks in a host's status. The rest are visible only while the host
 /// is reachable.
-pub(crate) const MAX_LISTED: usize = 1_000;
+pub(crate) const MAX_INVENTORY_ITEMS: usize = 1_000;
 /// The label that Compose puts on the containers, networks and volumes of a project.
-pub(crate) const COMPOSE_PROJECT: &str = "com.docker.compose.project";
+pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 
 /// Networks that every host has.
 const BUILTIN_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
@@ -29,7 +29,7 @@ pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = 
 }
 
 /// Names or ids of the containers whose namespaces or volumes a container shares, or that it is linked to.
-pub(crate) fn shared_with(host: &HostConfig) -> impl Iterator<Item = &str> {
+pub(crate) fn referenced_containers(host: &HostConfig) -> impl Iterator<Item = &str> {
     let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode].into_iter();
     let lists = host.volumes_from.iter().chain(&host.links).flatten();
     let named = lists.map(|reference| reference.split(':').next().unwrap_or_default().trim_start_matches('/'));
@@ -38,7 +38,7 @@ pub(crate) fn shared_with(host: &HostConfig) -> impl Iterator<Item = &str> {
 }
 
 /// The memory and CPU that a container reserves: its limits, or its memory reservation if larger.
-pub(crate) fn resources(host: &HostConfig) -> Reserved {
+pub(crate) fn reserved_resources(host: &HostConfig) -> Reserved {
     let period = if host.cpu_period > 0 {
         host.cpu_period
     } else {
@@ -53,7 +53,7 @@ pub(crate) fn resources(host: &HostConfig) -> Reserved {
 }
 
 /// Pairs each container port with its fixed host port, formatted like `80/tcp`.
-pub(crate) fn ports_of(bindings: &PortMap) -> impl Iterator<Item = (&str, String)> {
+pub(crate) fn fixed_host_ports(bindings: &PortMap) -> impl Iterator<Item = (&str, String)> {
     bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
         let numbers = bindings
@@ -67,7 +67,7 @@ pub(crate) fn ports_of(bindings: &PortMap) -> impl Iterator<Item = (&str, String
 }
 
 /// Copies the named fields of a JSON object.
-pub(crate) fn pick(document: &Value, names: &[&str]) -> Value {
+pub(crate) fn pick_fields(document: &Value, names: &[&str]) -> Value {
     let picked = names
         .iter()
         .filter_map(|name| Some(((*name).to_owned(), document.get(name)?.clone())));
@@ -75,8 +75,8 @@ pub(crate) fn pick(document: &Value, names: &[&str]) -> Value {
 }
 
 /// Builds a network create request from a network's inspect output.
-pub(crate) fn network_body(inspected: &Value) -> Value {
-    pick(
+pub(crate) fn network_create_body(inspected: &Value) -> Value {
+    pick_fields(
         inspected,
         &[
             "Name",
@@ -99,5 +99,5 @@ pub(crate) fn is_anonymous(volume: &str) -> bool {
 /// Whether the host's stored status lists the volume, or never will because it is anonymous or the list is full.
 pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
     let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
-    is_anonymous(name) || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_LISTED)
+    is_anonymous(name) || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
 }

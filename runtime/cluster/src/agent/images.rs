@@ -29,7 +29,7 @@ async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, Cluster
 pub(super) async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
     let _guard = agent.fetching.lock(&image.id).await;
     let mut last_error = "no reachable host has it".to_owned();
-    let mut sources = sources(agent, image, container).into_iter();
+    let mut sources = hosts_with_image(agent, image, container).into_iter();
     let mut may_pull = !image.digest.is_empty();
     while !exists_locally(agent, &image.id).await? {
         let fetched = match sources.next() {
@@ -71,7 +71,7 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
 }
 
 /// Hosts that should have the image, in the order in which they are tried. Their reports may be stale or missing.
-fn sources(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
+fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
     let view = agent.store.view.borrow();
     let origin_host = container.request.as_ref().map(|request| &request.asked);
     let holder = container.report.as_ref().map(|report| &report.placement.host);

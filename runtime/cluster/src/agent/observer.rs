@@ -9,10 +9,10 @@ use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
 
 use super::AgentState;
-use super::documents::{network_body, networks_of, ports_of, resources, shared_with};
+use super::documents::{fixed_host_ports, network_create_body, networks_of, referenced_containers, reserved_resources};
 use super::events::PendingChanges;
 use super::references;
-use super::status::status_of;
+use super::status::build_container_status;
 use super::{StepOutcome, Warnings};
 use crate::error::ClusterError;
 
@@ -120,10 +120,10 @@ impl Observer {
         if local_containers_changed {
             self.resolve_references();
             changed.containers.extend(self.placed.keys().cloned());
-            agent.set_reserved(self.reserved());
+            agent.set_reserved(self.total_reserved_resources());
         }
         let dependents = self.local.instances.iter().filter(|(_, instance)| {
-            references::resolved(&instance.request).any(|(_, target)| changed.containers.contains(target))
+            references::resolved_references(&instance.request).any(|(_, target)| changed.containers.contains(target))
         });
         let dependents: Vec<String> = dependents.map(|(id, _)| id.clone()).collect();
         for id in changed.containers.iter().chain(&dependents) {
@@ -156,7 +156,7 @@ impl Observer {
             if !self.networks.contains_key(network)
                 && let Some(document) = agent.engines.local().network(network).await?
             {
-                self.networks.insert(network.to_owned(), network_body(&document));
+                self.networks.insert(network.to_owned(), network_create_body(&document));
             }
         }
         self.placed.insert(id.to_owned(), Arc::new(inspected));
@@ -182,10 +182,10 @@ impl Observer {
     fn local_container(inspected: &ContainerInspect) -> LocalContainer {
         let networks = networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned()));
         let reserved = Reserved {
-            ports: ports_of(&inspected.network_settings.ports)
+            ports: fixed_host_ports(&inspected.network_settings.ports)
                 .map(|(_, port)| port)
                 .collect(),
-            ..resources(&inspected.host_config)
+            ..reserved_resources(&inspected.host_config)
         };
         LocalContainer {
             name: inspected.name.trim_start_matches('/').to_owned(),
@@ -198,11 +198,13 @@ impl Observer {
                 .chain(volumes_of(inspected))
                 .chain([LocalResource::Container(inspected.id.clone())])
                 .collect(),
-            references: shared_with(&inspected.host_config).map(str::to_owned).collect(),
+            references: referenced_containers(&inspected.host_config)
+                .map(str::to_owned)
+                .collect(),
         }
     }
 
-    fn reserved(&self) -> Reserved {
+    fn total_reserved_resources(&self) -> Reserved {
         let mut sum = Reserved::default();
         for LocalContainer { reserved, .. } in self.local_containers.values() {
             sum.memory = sum.memory.saturating_add(reserved.memory);
@@ -222,11 +224,11 @@ impl Observer {
             .as_array()
             .filter(|_| host.links.is_some());
         let mut targets =
-            references::resolved(request).filter(|_| inspected.state.running && !inspected.state.restarting);
+            references::resolved_references(request).filter(|_| inspected.state.running && !inspected.state.restarting);
         targets.find_map(|(reference, id)| {
             let shares = modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
             let mut links = links.into_iter().flatten().filter_map(Value::as_str);
-            let is_linked = links.any(|link| references::split(link).0 == reference);
+            let is_linked = links.any(|link| references::split_name_and_suffix(link).0 == reference);
             match self.placed.get(id) {
                 Some(target) if !target.state.running && (shares || is_linked) => {
                     Some(format!("stopped container {}", target.name.trim_start_matches('/')))
@@ -247,7 +249,7 @@ impl Observer {
             return;
         };
         let observed = self.placed.get(id).map(|inspected| {
-            let mut observed = status_of(inspected, &record.request, &self.networks);
+            let mut observed = build_container_status(inspected, &record.request, &self.networks);
             observed.warnings = self.warnings.get(id).cloned().unwrap_or_default();
             if agent.records.is_starting(id) {
                 observed.run_state = RunState::Running;

@@ -13,7 +13,7 @@ use super::AgentState;
 const MAX_PROBES: usize = 100;
 
 /// The ports of a request that cannot be bound now, with their protocols.
-fn bound_ports(bindings: &PortMap) -> Vec<(u16, &str)> {
+fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
     let wanted = bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
         bindings.iter().flatten().filter_map(move |binding| {
@@ -42,14 +42,14 @@ fn bound_ports(bindings: &PortMap) -> Vec<(u16, &str)> {
 
 /// Describes a port conflict for a new container or a planned move. Returns `None` if the scheduler is
 /// retrying a new container on this host.
-pub(super) async fn conflict(agent: &AgentState, container: &Container) -> Option<String> {
+pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container) -> Option<String> {
     let is_first_attempt = !container.plan.as_ref()?.failed.contains_key(&agent.identity.id);
     if !(container.is_handing_over() || container.observed().is_none() && is_first_attempt) {
         return None;
     }
     let bindings = container.request.as_ref()?.create["HostConfig"]["PortBindings"].clone();
     let bindings: PortMap = serde_json::from_value(bindings).ok()?;
-    let bound = bound_ports(&bindings);
+    let bound = ports_in_use(&bindings);
     if bound.is_empty() {
         return None;
     }

@@ -84,7 +84,7 @@ impl Records {
             starting: Mutex::default(),
             fences: watch::Sender::default(),
         };
-        records.publish(&State::default());
+        records.publish_fences(&State::default());
         Ok(records)
     }
 
@@ -130,7 +130,7 @@ impl Records {
     }
 
     /// Clears the `staged` flag once the container's planned move has taken effect.
-    pub(super) async fn adopt(&self, id: &str) -> Result<(), ClusterError> {
+    pub(super) async fn mark_move_completed(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
         self.save(id, Record { staged: None, ..record }).await
     }
@@ -151,19 +151,19 @@ impl Records {
 
     async fn save(&self, id: &str, record: Record) -> Result<(), ClusterError> {
         let (name, text) = (file_name(id), serde_json::to_string(&record).unwrap_or_default());
-        self.on_disk(move |dir| dir.write(&name, &text)).await?;
+        self.run_disk_io(move |dir| dir.write(&name, &text)).await?;
         self.all().insert(id.to_owned(), record);
         Ok(())
     }
 
     pub(super) async fn remove(&self, id: &str) -> Result<(), ClusterError> {
         let name = file_name(id);
-        self.on_disk(move |dir| dir.remove_file(&name)).await?;
+        self.run_disk_io(move |dir| dir.remove_file(&name)).await?;
         self.all().remove(id);
         Ok(())
     }
 
-    async fn on_disk(
+    async fn run_disk_io(
         &self,
         work: impl FnOnce(ClusterDir) -> Result<(), ClusterError> + Send + 'static,
     ) -> Result<(), ClusterError> {
@@ -224,7 +224,7 @@ impl Records {
     }
 
     /// Publishes the transaction condition under which the announcer may register each container.
-    pub(super) fn publish(&self, state: &State) {
+    pub(super) fn publish_fences(&self, state: &State) {
         let of = |(id, record): (&String, &Record)| {
             let placement = self.placement(record);
             (

@@ -31,7 +31,7 @@ pub(super) struct ContainerChanges {
 }
 
 /// The alias of a link, which is `NAME`, `NAME:ALIAS` or `/NAME:/PARENT/ALIAS`.
-pub(super) fn alias(link: &str) -> &str {
+pub(super) fn link_alias(link: &str) -> &str {
     link.rsplit([':', '/']).next().unwrap_or(link)
 }
 
@@ -50,7 +50,7 @@ impl ContainerChanges {
             original.retain(|link| {
                 remaining
                     .iter()
-                    .any(|kept| kept == alias(link.as_str().unwrap_or_default()))
+                    .any(|kept| kept == link_alias(link.as_str().unwrap_or_default()))
             });
         }
         for (inner, port) in self.ports.iter().filter(|_| keeps_ports) {

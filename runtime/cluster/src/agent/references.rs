@@ -16,7 +16,7 @@ pub(crate) const PIN_PREFIX: &str = "container ";
 pub(super) type Replacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 /// A request's container references, each with the ID that it resolved to at creation.
-pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn resolved_references(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     request.pins.iter().filter_map(|pin| match &pin.tie {
         LocalResource::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
         LocalResource::Network(_) | LocalResource::Volume(_) | LocalResource::Host => None,
@@ -24,13 +24,13 @@ pub(super) fn resolved(request: &Request) -> impl Iterator<Item = (&str, &str)> 
 }
 
 /// Splits `NAME[:SUFFIX]` into container name and suffix.
-pub(super) fn split(entry: &str) -> (&str, Option<&str>) {
+pub(super) fn split_name_and_suffix(entry: &str) -> (&str, Option<&str>) {
     let (name, suffix) = entry.split_once(':').unzip();
     (name.unwrap_or(entry).trim_start_matches('/'), suffix)
 }
 
 /// Updates the body of a create request. Anonymous volumes that came from a removed container become the container's own.
-pub(super) fn replace(body: &mut Value, replacements: &Replacements<'_>, anonymous_volumes: &[String]) {
+pub(super) fn replace_references(body: &mut Value, replacements: &Replacements<'_>, anonymous_volumes: &[String]) {
     if replacements.is_empty() {
         return;
     }
@@ -76,7 +76,7 @@ fn replace_entries(
     };
     let count = list.len();
     list.retain_mut(|value| {
-        let (name, suffix) = split(value.as_str().unwrap_or_default());
+        let (name, suffix) = split_name_and_suffix(value.as_str().unwrap_or_default());
         match replacements.get(name) {
             Some(Some(id)) => *value = json!(entry(id, name, suffix)),
             Some(None) => return false,
@@ -99,7 +99,7 @@ mod tests {
             "NetworkingConfig": { "EndpointsConfig": { "back": { "Links": ["db:sql", "gone"] }, "front": null } },
         });
         let replacements = [("db", Some("1d")), ("gone", None)].into();
-        replace(&mut body, &replacements, &["/data".to_owned()]);
+        replace_references(&mut body, &replacements, &["/data".to_owned()]);
         let wanted = json!({
             "HostConfig": { "NetworkMode": "none", "PidMode": "container:1d", "IpcMode": "container:same",
                 "Links": ["1d:db", "1d:/web/sql", "same"], "VolumesFrom": ["1d:ro"] },

@@ -112,7 +112,7 @@ impl AgentState {
     }
 
     /// Whether a cluster container might be stopped only temporarily, because it is moving or waiting to start.
-    pub(crate) fn is_needed(&self, id: &str) -> bool {
+    pub(crate) fn is_moving_or_starting(&self, id: &str) -> bool {
         let view = self.store.snapshot();
         let placed = view.containers.get(id);
         let is_underway = placed.is_some_and(|entry| entry.is_moving() || entry.failed().is_some());
@@ -121,7 +121,7 @@ impl AgentState {
 
     /// Whether a move that is still active has started stopping the container. The record is marked before
     /// the stop, so no start can race with it.
-    pub(crate) fn is_leaving(&self, id: &str) -> bool {
+    pub(crate) fn is_stopping_for_move(&self, id: &str) -> bool {
         let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
         let view = self.store.snapshot();
         let placement = view.containers.get(id).and_then(|entry| entry.placement.as_ref());

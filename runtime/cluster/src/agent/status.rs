@@ -7,8 +7,8 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
-use super::documents::{is_anonymous, networks_of, pick, ports_of, resources};
-use super::recreate::{ContainerChanges, alias};
+use super::documents::{fixed_host_ports, is_anonymous, networks_of, pick_fields, reserved_resources};
+use super::recreate::{ContainerChanges, link_alias};
 
 /// `HostConfig` fields that `docker update` can change.
 const UPDATABLE_FIELDS: [&str; 11] = [
@@ -26,13 +26,13 @@ const UPDATABLE_FIELDS: [&str; 11] = [
 ];
 
 /// Builds a container's status. `networks` holds the create requests of its networks, by ID.
-pub(super) fn status_of(
+pub(super) fn build_container_status(
     inspected: &ContainerInspect,
     request: &Request,
     networks: &BTreeMap<String, Value>,
 ) -> ContainerStatus {
     let named = &request.requirements.reserved.ports;
-    let chosen = ports_of(&inspected.network_settings.ports).filter(|(_, port)| !named.contains(port));
+    let chosen = fixed_host_ports(&inspected.network_settings.ports).filter(|(_, port)| !named.contains(port));
     let chosen: BTreeMap<String, String> = chosen.map(|(inner, port)| (inner.to_owned(), port)).collect();
     let containers = request
         .requirements
@@ -43,21 +43,25 @@ pub(super) fn status_of(
     let requirements = Requirements {
         reserved: Reserved {
             ports: named.clone(),
-            ..resources(&inspected.host_config)
+            ..reserved_resources(&inspected.host_config)
         },
-        bound: request.requirements.bound.clone().or_else(|| mounted_data(inspected)),
+        bound: request
+            .requirements
+            .bound
+            .clone()
+            .or_else(|| first_persistent_mount(inspected)),
         ties: containers
             .chain(networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned())))
             .collect(),
     };
     let known = networks_of(inspected).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
     let changes = ContainerChanges {
-        host_config: pick(&json!(inspected.host_config), &UPDATABLE_FIELDS),
+        host_config: pick_fields(&json!(inspected.host_config), &UPDATABLE_FIELDS),
         blkio_weight: Some(inspected.host_config.blkio_weight.into()),
-        endpoints: endpoints(inspected),
+        endpoints: requested_endpoints(inspected),
         networks: known.collect(),
         ports: chosen.clone(),
-        links: links(inspected, request),
+        links: remaining_link_aliases(inspected, request),
     };
     let anonymous = inspected
         .mounts
@@ -82,14 +86,15 @@ pub(super) fn status_of(
     }
 }
 
-fn links(inspected: &ContainerInspect, request: &Request) -> Option<Vec<String>> {
+fn remaining_link_aliases(inspected: &ContainerInspect, request: &Request) -> Option<Vec<String>> {
     let requested = &request.create["HostConfig"];
     let is_default = matches!(
         requested["NetworkMode"].as_str().unwrap_or_default(),
         "" | "default" | "bridge"
     );
     let remaining = inspected.host_config.links.iter().flatten();
-    (is_default && !requested["Links"][0].is_null()).then(|| remaining.map(|link| alias(link).to_owned()).collect())
+    (is_default && !requested["Links"][0].is_null())
+        .then(|| remaining.map(|link| link_alias(link).to_owned()).collect())
 }
 
 fn health(inspected: &ContainerInspect) -> Health {
@@ -105,9 +110,14 @@ fn health(inspected: &ContainerInspect) -> Health {
 
 /// Whether the reported status includes all changes from `docker update`, `rm --link`, `network connect` and
 /// `network disconnect`.
-pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStatus) -> bool {
-    let aliases = inspected.host_config.links.iter().flatten().map(|link| alias(link));
-    observed.changes["host_config"] == pick(&json!(inspected.host_config), &UPDATABLE_FIELDS)
+pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &ContainerStatus) -> bool {
+    let aliases = inspected
+        .host_config
+        .links
+        .iter()
+        .flatten()
+        .map(|link| link_alias(link));
+    observed.changes["host_config"] == pick_fields(&json!(inspected.host_config), &UPDATABLE_FIELDS)
         && observed
             .changes
             .get("blkio_weight")
@@ -122,7 +132,7 @@ pub(crate) fn is_reported(inspected: &ContainerInspect, observed: &ContainerStat
 
 /// The first named volume or bind mount of a container, possibly inherited from a container that has since
 /// been removed.
-fn mounted_data(inspected: &ContainerInspect) -> Option<String> {
+fn first_persistent_mount(inspected: &ContainerInspect) -> Option<String> {
     inspected.mounts.iter().find_map(|mount| match mount.kind.as_str() {
         "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
         "bind" => Some(format!("path {}", mount.source)),
@@ -131,7 +141,7 @@ fn mounted_data(inspected: &ContainerInspect) -> Option<String> {
 }
 
 /// The container's requested endpoint settings per network, without engine-assigned values.
-fn endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
+fn requested_endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
     let networks = inspected.network_settings.networks.iter().map(|(name, endpoint)| {
         let mut endpoint = endpoint.clone();
         if let Some(aliases) = &mut endpoint.aliases {
@@ -140,7 +150,7 @@ fn endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> {
         }
         (
             name.clone(),
-            pick(&json!(endpoint), &["IPAMConfig", "Links", "Aliases", "DriverOpts"]),
+            pick_fields(&json!(endpoint), &["IPAMConfig", "Links", "Aliases", "DriverOpts"]),
         )
     });
     networks.collect()
@@ -153,11 +163,11 @@ mod tests {
     #[test]
     fn blkio_weight_is_compared_only_if_the_host_reports_it() {
         let mut inspected = ContainerInspect::default();
-        let mut status = status_of(&inspected, &Request::default(), &BTreeMap::new());
-        assert!(is_reported(&inspected, &status));
+        let mut status = build_container_status(&inspected, &Request::default(), &BTreeMap::new());
+        assert!(are_changes_reported(&inspected, &status));
         inspected.host_config.blkio_weight = 300;
-        assert!(!is_reported(&inspected, &status));
+        assert!(!are_changes_reported(&inspected, &status));
         status.changes.as_object_mut().expect("fields").remove("blkio_weight");
-        assert!(is_reported(&inspected, &status));
+        assert!(are_changes_reported(&inspected, &status));
     }
 }

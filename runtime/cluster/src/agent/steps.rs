@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request, State, needs_subnet};
 use serde_json::Value;
 
-use super::documents::{COMPOSE_PROJECT, networks_of};
+use super::documents::{COMPOSE_PROJECT_LABEL, networks_of};
 use super::recreate::ContainerChanges;
 use super::references::{self, Replacements};
 use super::{AgentState, images};
@@ -15,18 +15,18 @@ use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
 use crate::transport::http::from_value;
 
-fn request_of(container: &Container) -> Result<&Arc<Request>, ClusterError> {
+fn require_create_request(container: &Container) -> Result<&Arc<Request>, ClusterError> {
     let request = container.request.as_ref().map(|request| &request.value);
     request.ok_or_else(|| ClusterError::unavailable("the container was removed"))
 }
 
-pub(super) async fn fetch(agent: &AgentState, container: &Container) -> Result<(), ClusterError> {
-    images::fetch(agent, &request_of(container)?.image, container).await
+pub(super) async fn fetch_image(agent: &AgentState, container: &Container) -> Result<(), ClusterError> {
+    images::fetch(agent, &require_create_request(container)?.image, container).await
 }
 
 /// Creates the container along with its image, networks and volumes. Returns the engine's warnings.
 pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) -> Result<Vec<String>, ClusterError> {
-    let request = request_of(container)?;
+    let request = require_create_request(container)?;
     if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
         // This container is left over from before the host left the cluster, so the agent must not replace it.
         return Err(ClusterError::unavailable(format!(
@@ -51,7 +51,7 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
         is_disconnected = changes.is_disconnected(&body);
         networks = changes.networks;
         let replacements = outdated_references(agent, request).await?;
-        references::replace(&mut body, &replacements, &observed.anonymous_volumes);
+        references::replace_references(&mut body, &replacements, &observed.anonymous_volumes);
     }
     images::fetch(agent, &request.image, container).await?;
     images::tag(agent, &request.image, container).await?;
@@ -78,7 +78,7 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
             agent.engines.local().create_volume(volume).await?;
         }
         agent.records.add(id, container, Arc::clone(request)).await?;
-        agent.records.publish(&agent.store.snapshot());
+        agent.records.publish_fences(&agent.store.snapshot());
         let warnings = agent.engines.local().create_container(&options, &body).await?;
         if is_disconnected {
             agent.engines.local().disconnect("bridge", id).await?;
@@ -139,7 +139,7 @@ async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Re
 /// Finds the references of a moved container that no longer resolve to their original targets.
 async fn outdated_references<'a>(agent: &AgentState, request: &'a Request) -> Result<Replacements<'a>, ClusterError> {
     let mut replacements = Replacements::new();
-    for (reference, id) in references::resolved(request) {
+    for (reference, id) in references::resolved_references(request) {
         let target = agent.engines.local().container(id).await?;
         let exists = target.is_some() || agent.store.snapshot().containers.contains_key(id);
         if target.is_none_or(|target| target.name.trim_start_matches('/') != reference) {
@@ -158,15 +158,15 @@ pub(crate) async fn ensure_network(
     body: &Value,
     keeps_subnet: bool,
 ) -> Result<(), ClusterError> {
-    let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.on(on));
+    let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.for_host(on));
     if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
         return Ok(());
     }
     // `compose down` cannot remove a project's network from a host that is offline.
-    let project = &body["Labels"][COMPOSE_PROJECT];
+    let project = &body["Labels"][COMPOSE_PROJECT_LABEL];
     if let Some(old) = engine.network(body["Name"].as_str().unwrap_or_default()).await?
         && project.is_string()
-        && old["Labels"][COMPOSE_PROJECT] == *project
+        && old["Labels"][COMPOSE_PROJECT_LABEL] == *project
         && let Some(old) = old["Id"].as_str()
         && engine.is_unused("network", old).await?
     {
@@ -217,13 +217,13 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
         };
         let is_aborted = is_staged && is_elsewhere(Container::instance_host);
         // A `compose down` in the meantime could not remove the project's networks from this host.
-        let is_down = !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT);
+        let is_down = !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT_LABEL);
         let eviction = view.eviction(own, id).map(|eviction| **eviction).unwrap_or_default();
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
         let is_unused = is_aborted && inspected.state.status == "created" && !shares_volumes(&view, id);
         engine.remove_container(id, is_unused || eviction.with_volumes).await?;
         for (_, network) in networks_of(&inspected) {
-            let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT].is_string();
+            let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT_LABEL].is_string();
             if has_moved || is_down && engine.network(network).await.ok().flatten().is_some_and(is_of_project) {
                 remove_if_unused(agent, network).await;
             }
@@ -241,7 +241,9 @@ fn shares_volumes(state: &State, id: &str) -> bool {
         .iter()
         .filter_map(|(consumer, entry)| Some((consumer, entry.request.as_ref()?)));
     let mut consumers = requests.filter(|(_, request)| !request.create["HostConfig"]["VolumesFrom"][0].is_null());
-    consumers.any(|(consumer, request)| consumer == id || references::resolved(request).any(|(_, target)| target == id))
+    consumers.any(|(consumer, request)| {
+        consumer == id || references::resolved_references(request).any(|(_, target)| target == id)
+    })
 }
 
 /// Removes a network that moved to another host, unless a local container refers to it.

@@ -20,7 +20,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.a
 /// Timeout for a non-quorum read from the local member.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for fetching the voter list, which is optional in the response.
-const VOTES_TIMEOUT: Duration = Duration::from_secs(1);
+const VOTER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl JoinedHost {
     /// Finds a host by ID, ID prefix, name or `self`.
@@ -43,7 +43,7 @@ impl JoinedHost {
     }
 
     /// Lists all hosts and whether each is a Raft voter.
-    pub(super) async fn rows_with_votes(&self) -> Vec<HostRow> {
+    pub(super) async fn host_rows_with_voter_status(&self) -> Vec<HostRow> {
         let mut rows = self.host_rows().await;
         if rows.iter().any(|row| row.is_own && row.silent.is_none()) {
             // A member that is catching up replays old memberships. A quorum read waits until it is current.
@@ -51,9 +51,9 @@ impl JoinedHost {
                 quorum: true,
                 ..GetOptions::default()
             };
-            drop(timeout(VOTES_TIMEOUT, self.store.client.get(&keys::membership(), quorum)).await);
+            drop(timeout(VOTER_LIST_TIMEOUT, self.store.client.get(&keys::membership(), quorum)).await);
         }
-        let members = timeout(VOTES_TIMEOUT, self.store.client.standings()).await;
+        let members = timeout(VOTER_LIST_TIMEOUT, self.store.client.standings()).await;
         let members = members.map(Result::unwrap_or_default).unwrap_or_default();
         for row in &mut rows {
             let member = members.iter().find(|known| known.member.name == row.host.name);
@@ -79,7 +79,7 @@ impl JoinedHost {
             local
                 .state
                 .hosts
-                .insert(self.identity.id.clone(), Arc::new(self.identity.document()));
+                .insert(self.identity.id.clone(), Arc::new(self.identity.host_record()));
             rows = local.rows(&self.identity.id);
         }
         let mut calls = JoinSet::new();

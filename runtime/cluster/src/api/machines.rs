@@ -7,7 +7,7 @@ use berth_scheduler::keys;
 use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
 use berth_wire::cluster::{DIRECTORY, Machine};
 
-use super::{ApiResult, InCluster, parse, respond};
+use super::{ApiResult, InCluster, json_response, parse};
 use crate::error::ClusterError;
 use crate::state::ClusterStore;
 use crate::state::commit::write_error;
@@ -16,24 +16,24 @@ fn store_unavailable(error: &SdkError) -> ClusterError {
     ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
 }
 
-fn key(name: &str) -> Result<String, ClusterError> {
+fn machine_key(name: &str) -> Result<String, ClusterError> {
     let is_name = name.starts_with(|ch: char| ch.is_ascii_alphanumeric())
         && name.chars().all(|ch| ch.is_ascii_alphanumeric() || "-.".contains(ch));
     is_name
-        .then(|| keys::of("machines", name))
+        .then(|| keys::document_key("machines", name))
         .ok_or_else(|| ClusterError::bad_request(format!("{name:?} is not a valid machine name")))
 }
 
 pub(super) async fn list(InCluster(joined): InCluster) -> ApiResult {
-    respond(&joined.store.machines().await?)
+    json_response(&joined.store.machines().await?)
 }
 
 pub(super) async fn add(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    respond(&joined.store.add_machine(&parse(&body)?).await?)
+    json_response(&joined.store.add_machine(&parse(&body)?).await?)
 }
 
 pub(super) async fn remove(InCluster(joined): InCluster, Path(name): Path<String>) -> ApiResult {
-    respond(&joined.store.remove_machine(&name).await?)
+    json_response(&joined.store.remove_machine(&name).await?)
 }
 
 impl ClusterStore {
@@ -67,7 +67,7 @@ impl ClusterStore {
             ..SetOptions::default()
         };
         let text = serde_json::to_string(machine).unwrap_or_default();
-        match self.client.set(&key(&machine.name)?, &text, &options).await {
+        match self.client.set(&machine_key(&machine.name)?, &text, &options).await {
             Ok(_) => Ok(()),
             Err(error) if error.store_code() == Some(KEY_EXISTS) => Err(ClusterError::Conflict(format!(
                 "machine {:?} already exists",
@@ -78,7 +78,7 @@ impl ClusterStore {
     }
 
     async fn remove_machine(&self, name: &str) -> Result<(), ClusterError> {
-        match self.client.delete(&key(name)?, &DeleteOptions::default()).await {
+        match self.client.delete(&machine_key(name)?, &DeleteOptions::default()).await {
             Err(error) if !error.is_store_refusal() => Err(write_error(&error)),
             Ok(_) | Err(_) => Ok(()),
         }

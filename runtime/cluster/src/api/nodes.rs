@@ -8,8 +8,8 @@ use berth_wire::cluster::{Availability, HostRow, HostSettings, SettingsChange};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::placement::{UNVERSIONED, settings_version};
-use super::{ApiResult, ForceQuery, InCluster, node_filters, parse, respond};
+use super::placement::{LEGACY_NODE_VERSION, settings_version};
+use super::{ApiResult, ForceQuery, InCluster, json_response, node_filters, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::router::filters;
@@ -17,8 +17,8 @@ use crate::state::view::{View, host_port};
 
 pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult {
     match cluster.joined() {
-        Some(joined) => respond(&joined.rows_with_votes().await),
-        None => respond(&json!([])),
+        Some(joined) => json_response(&joined.host_rows_with_voter_status().await),
+        None => json_response(&json!([])),
     }
 }
 
@@ -28,13 +28,15 @@ pub(super) struct ListQuery {
 }
 
 pub(super) async fn list(InCluster(joined): InCluster, Query(query): Query<ListQuery>) -> ApiResult {
-    let mut rows = joined.rows_with_votes().await;
+    let mut rows = joined.host_rows_with_voter_status().await;
     if let Some(text) = query.filters.filter(|text| !text.is_empty()) {
         let filters = filters::parse(&text).ok_or_else(|| ClusterError::bad_request("invalid filter"))?;
         node_filters::apply(&mut rows, &filters)?;
     }
     let view = joined.store.snapshot();
-    respond(&Value::Array(rows.iter().map(|row| node(row, &view)).collect()))
+    json_response(&Value::Array(
+        rows.iter().map(|row| to_docker_node(row, &view)).collect(),
+    ))
 }
 
 pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<String>) -> ApiResult {
@@ -45,7 +47,7 @@ pub(super) async fn inspect(InCluster(joined): InCluster, Path(host): Path<Strin
         .await
         .into_iter()
         .find(|row| row.host.id == stored.host.id);
-    respond(&node(&current.unwrap_or(stored), &joined.store.snapshot()))
+    json_response(&to_docker_node(&current.unwrap_or(stored), &joined.store.snapshot()))
 }
 
 /// Removes a host that will not come back.
@@ -59,7 +61,7 @@ pub(super) async fn remove(
     if row.is_own {
         return Err(ClusterError::bad_request("this is the host itself: berth leave"));
     }
-    respond(&cluster.remove_host(&row.host, query.force.0).await?)
+    json_response(&cluster.remove_host(&row.host, query.force.0).await?)
 }
 
 pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {
@@ -74,7 +76,7 @@ pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<S
         }
         change.availability.is_some()
     };
-    respond(&joined.store.change_settings(&row.host.id, None, apply).await?)
+    json_response(&joined.store.change_settings(&row.host.id, None, apply).await?)
 }
 
 #[derive(Debug, Deserialize)]
@@ -108,12 +110,12 @@ pub(super) async fn update(
         // only `berth drain` can repeat a drain.
         std::mem::replace(settings, wanted.clone()).availability != wanted.availability
     };
-    let version = query.version.filter(|version| *version > UNVERSIONED);
-    respond(&joined.store.change_settings(&row.host.id, version, apply).await?)
+    let version = query.version.filter(|version| *version > LEGACY_NODE_VERSION);
+    json_response(&joined.store.change_settings(&row.host.id, version, apply).await?)
 }
 
 /// A host as `docker node` shows it.
-fn node(row: &HostRow, view: &View) -> Value {
+fn to_docker_node(row: &HostRow, view: &View) -> Value {
     let host = &row.host;
     // Read the settings and their version from the same view.
     let settings = view

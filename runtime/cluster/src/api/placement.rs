@@ -13,11 +13,11 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{ApiResult, InCluster, parse, respond};
+use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 use crate::state::ClusterStore;
-use crate::state::commit::{CommitOutcome, unconfirmed, write_error};
+use crate::state::commit::{CommitOutcome, unconfirmed_write_error, write_error};
 use crate::state::view::View;
 
 /// How long a rebalance waits for a connection to a host.
@@ -29,7 +29,7 @@ const MAX_UPDATE_ATTEMPTS: usize = 5;
 /// Maximum total size of a host's operator-set labels. Every host keeps them in memory.
 const MAX_LABEL_BYTES: usize = 64 << 10;
 
-fn rejected() -> ClusterError {
+fn change_rejected_error() -> ClusterError {
     ClusterError::unavailable("the cluster's store has rejected the change: repeat the command")
 }
 
@@ -48,11 +48,11 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
 }
 
 /// The node version that older releases report for every host. An update with this version is unconditional.
-pub(super) const UNVERSIONED: u64 = 1;
+pub(super) const LEGACY_NODE_VERSION: u64 = 1;
 
 /// `Version.Index` of a node in Docker's API.
 pub(super) fn settings_version(view: &View, host: &str) -> u64 {
-    UNVERSIONED + view.settings.get(host).map_or(1, |settings| settings.index)
+    LEGACY_NODE_VERSION + view.settings.get(host).map_or(1, |settings| settings.index)
 }
 
 impl ClusterStore {
@@ -62,7 +62,12 @@ impl ClusterStore {
             quorum: true,
             ..GetOptions::default()
         };
-        if let Ok(Ok(read)) = timeout(CATCH_UP_TIMEOUT, self.client.get(&keys::of("settings", host), quorum)).await {
+        if let Ok(Ok(read)) = timeout(
+            CATCH_UP_TIMEOUT,
+            self.client.get(&keys::document_key("settings", host), quorum),
+        )
+        .await
+        {
             let index = read.event.node.modified_index;
             self.wait_for_view(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
@@ -105,7 +110,7 @@ impl ClusterStore {
                 )));
             }
             let write = Write::Set(SetWrite {
-                key: keys::of("settings", host),
+                key: keys::document_key("settings", host),
                 value,
                 prev_exist: known.is_none().then_some(false),
                 prev_index: known.map(|known| known.index),
@@ -118,14 +123,14 @@ impl ClusterStore {
             match self.write_for_client(&transaction).await {
                 CommitOutcome::Applied => return Ok(()),
                 CommitOutcome::Rejected => tokio::time::sleep(std::time::Duration::from_millis(50)).await,
-                CommitOutcome::Unknown => return Err(unconfirmed()),
+                CommitOutcome::Unknown => return Err(unconfirmed_write_error()),
             }
         }
-        Err(rejected())
+        Err(change_rejected_error())
     }
 
     /// Returns the cluster view once it has been loaded with a quorum read.
-    async fn synced(&self) -> Result<Arc<View>, ClusterError> {
+    async fn wait_for_synced_view(&self) -> Result<Arc<View>, ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
         Ok(self.snapshot())
@@ -133,35 +138,35 @@ impl ClusterStore {
 }
 
 pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let value = respond(&parse::<Strategy>(&body)?)?;
+    let value = json_response(&parse::<Strategy>(&body)?)?;
     let written = joined
         .store
         .client
         .set(&keys::strategy(), &value, &SetOptions::default())
         .await;
-    respond(&written.map(drop).map_err(|error| write_error(&error))?)
+    json_response(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
 /// Explains the placement of all containers, or of one by name or ID, falling back to the last rejection for that name.
 pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
     let Some(joined) = cluster.joined() else {
-        return respond(&json!([]));
+        return json_response(&json!([]));
     };
-    let view = joined.store.synced().await?;
+    let view = joined.store.wait_for_synced_view().await?;
     let mut rows = explain(&view);
     if let Some(Path(name)) = name {
         rows.retain(|row| row.name == name || name.len() >= 12 && row.id.starts_with(&name));
         if rows.is_empty() {
             rows.extend(explain_rejection(&view, &name));
         }
-        let hosts = joined.rows_with_votes().await;
+        let hosts = joined.host_rows_with_voter_status().await;
         for row in rows.iter_mut().filter(|row| row.fail_over.starts_with("it moves")) {
             if !has_majority_without(&hosts, &row.host) {
                 "it waits for that host: without it the store has no majority".clone_into(&mut row.fail_over);
             }
         }
     }
-    respond(&rows)
+    json_response(&rows)
 }
 
 /// Whether the store keeps its quorum without host `lost`. Also true if the voters are unknown.
@@ -176,7 +181,7 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
 /// Plans a rebalance, excluding unreachable hosts. All are probed, because hosts report only the peers that
 /// they have tried to reach.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
-    let mut state = joined.store.synced().await?.state.clone();
+    let mut state = joined.store.wait_for_synced_view().await?.state.clone();
     let mut probes = JoinSet::new();
     for host in state.leases.keys().cloned() {
         let engines = Arc::clone(&joined.engines);
@@ -188,18 +193,18 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     for host in probes.join_all().await.into_iter().flatten() {
         state.leases.remove(&host);
     }
-    respond(&rebalance(&state))
+    json_response(&rebalance(&state))
 }
 
 /// Asks the scheduler to move a container to a host.
 pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let (view, MoveRow { id, to, .. }) = (joined.store.synced().await?, parse(&body)?);
+    let (view, MoveRow { id, to, .. }) = (joined.store.wait_for_synced_view().await?, parse(&body)?);
     let to = joined.host_row(&to)?.host.id;
     let container = view.containers.get(&id);
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
     match joined.store.write_for_client(&move_order(&id, container, &to)).await {
-        CommitOutcome::Applied => respond(&()),
-        CommitOutcome::Rejected => Err(rejected()),
-        CommitOutcome::Unknown => Err(unconfirmed()),
+        CommitOutcome::Applied => json_response(&()),
+        CommitOutcome::Rejected => Err(change_rejected_error()),
+        CommitOutcome::Unknown => Err(unconfirmed_write_error()),
     }
 }

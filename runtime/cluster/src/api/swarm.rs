@@ -9,7 +9,7 @@ use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ApiResult, Flag, ForceQuery, InCluster, parse, respond};
+use super::{ApiResult, Flag, ForceQuery, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 
@@ -21,11 +21,11 @@ pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
     }
     let id = cluster.up(text("ListenAddr"), text("AdvertiseAddr")).await?;
     set_availability(&cluster, &request).await?;
-    respond(&id)
+    json_response(&id)
 }
 
 pub(super) async fn join(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
-    let response = respond(&cluster.join(&parse(&body)?).await?);
+    let response = json_response(&cluster.join(&parse(&body)?).await?);
     set_availability(&cluster, &parse(&body)?).await?;
     response
 }
@@ -43,12 +43,12 @@ async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), Clus
 }
 
 pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Query<ForceQuery>) -> ApiResult {
-    respond(&json!({ "Notes": cluster.leave(query.force.0).await? }))
+    json_response(&json!({ "Notes": cluster.leave(query.force.0).await? }))
 }
 
 pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
     let token = cluster.token(false).await?;
-    respond(&json!({
+    json_response(&json!({
         "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
         "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
             "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
@@ -73,15 +73,15 @@ pub(super) async fn update(
     if query.rotate_worker_token.0 || query.rotate_manager_token.0 {
         cluster.token(true).await?;
     }
-    respond(&())
+    json_response(&())
 }
 
 pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
-    respond(&cluster.rotate_ca().await?)
+    json_response(&cluster.rotate_ca().await?)
 }
 
-pub(super) async fn ca_problem(InCluster(joined): InCluster) -> ApiResult {
-    respond(&joined.ca_problem().await)
+pub(super) async fn get_ca_mismatch_advice(InCluster(joined): InCluster) -> ApiResult {
+    json_response(&joined.ca_mismatch_advice().await)
 }
 
 /// Handles the unsupported Swarm routes: services, tasks, secrets and configs.

@@ -33,7 +33,7 @@ impl Cluster {
             [] => {
                 let view = joined.store.snapshot();
                 let rows = view.rows(&joined.identity.id).into_iter().map(|row| {
-                    let containers = view.remaining_on(&row.host.id);
+                    let containers = view.containers_remaining_on(&row.host.id);
                     // Omit commands and labels, which may contain secrets.
                     let list = containers.map(|entry| {
                         json!({ "id": entry.id, "names": entry.names, "image": entry.image, "state": entry.state,
@@ -80,7 +80,7 @@ async fn is_healthy(joined: &JoinedHost, name: &str) -> Option<bool> {
         return Some(false);
     }
     let request = Request::get("/health")
-        .header(berth_wire::cluster::HOSTS_KEY, joined.identity.own().key)
+        .header(berth_wire::cluster::HOSTS_KEY, joined.identity.local_config().key)
         .body(Full::default())
         .ok()?;
     let response = send(stream, request, HEALTH_TIMEOUT).await.ok()?;

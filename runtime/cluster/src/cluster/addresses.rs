@@ -18,7 +18,7 @@ pub(super) struct Addresses {
     pub(super) port: u16,
 }
 
-pub(super) fn with_port(text: &str, port: u16) -> String {
+pub(super) fn with_default_port(text: &str, port: u16) -> String {
     let has_port = text
         .rsplit_once(':')
         .is_some_and(|(host, port)| port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']')));
@@ -55,7 +55,7 @@ pub(super) async fn resolve(
         Ipv4Addr::UNSPECIFIED.into()
     };
     let split = |text: &str, port: u16| {
-        let whole = with_port(text, port);
+        let whole = with_default_port(text, port);
         let (host, port) = whole.rsplit_once(':').unwrap_or((&whole, ""));
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         (host, port.parse::<u16>().unwrap_or(DEFAULT_CLUSTER_PORT))
@@ -150,7 +150,7 @@ mod tests {
             ("[2001:db8::1]:5", "[2001:db8::1]:5"),
             ("host", "host:2377"),
         ] {
-            assert_eq!(with_port(text, DEFAULT_CLUSTER_PORT), wanted);
+            assert_eq!(with_default_port(text, DEFAULT_CLUSTER_PORT), wanted);
         }
     }
 

@@ -10,7 +10,7 @@ use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::init_join::not_joined;
+use super::init_join::not_joined_error;
 use super::leave::retry;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
@@ -34,7 +34,7 @@ impl Cluster {
     /// Rotates the cluster CA. Returns the names of the hosts skipped because they were down.
     pub(crate) async fn rotate_ca(&self) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
-        let joined = self.joined().ok_or_else(not_joined)?;
+        let joined = self.joined().ok_or_else(not_joined_error)?;
         let hosts = read_hosts(&joined).await?;
         if let Some(old) = hosts.iter().find(|host| !host.facts.contains_key(SECRETS_FACT)) {
             return Err(ClusterError::bad_request(format!(
@@ -168,8 +168,8 @@ async fn send_step(joined: &JoinedHost, host: &HostDocument, step: &RotationStep
 
 impl JoinedHost {
     /// Returns recovery advice if a member presents a certificate from an unknown CA.
-    pub(crate) async fn ca_problem(&self) -> Option<String> {
-        let own = self.identity.own();
+    pub(crate) async fn ca_mismatch_advice(&self) -> Option<String> {
+        let own = self.identity.local_config();
         let call = |peer: String| {
             let transport = Arc::clone(&self.transport);
             async move {
@@ -196,7 +196,11 @@ pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
     loop {
         sleep(CHECK_INTERVAL).await;
         let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CHECK_INTERVAL;
-        let problem = if has_lease { None } else { joined.ca_problem().await };
+        let problem = if has_lease {
+            None
+        } else {
+            joined.ca_mismatch_advice().await
+        };
         if let Some(problem) = problem.as_ref().filter(|_| problem != logged) {
             tracing::error!("{problem}");
         }

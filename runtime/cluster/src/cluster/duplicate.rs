@@ -33,7 +33,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether another machine is running with this host's identity. Call before starting the store member.
 pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
-    let dir = ClusterDir::of(data_dir);
+    let dir = ClusterDir::in_data_dir(data_dir);
     if let Ok(original) = dir.read(DUPLICATE_MARKER_FILE) {
         tracing::error!(original, "{DUPLICATE_HOST_MESSAGE}");
         return true;
@@ -42,14 +42,14 @@ pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
         return false;
     };
     // A clone may have taken over the identity at another address while this machine was off.
-    let target = format!("/v2/keys{}", berth_scheduler::keys::of("hosts", &own.id));
+    let target = format!("/v2/keys{}", berth_scheduler::keys::document_key("hosts", &own.id));
     let lookup = request_members(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
         let event: Event = response.ok()?.json().ok()?;
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
     });
     let address = recorded.as_ref().map_or(&own.address, |host| &host.address);
-    let is_found = responds_as(&transport, (&own.id, ""), address, own.port).await;
+    let is_found = is_identity_in_use_at(&transport, (&own.id, ""), address, own.port).await;
     if is_found {
         write_duplicate_marker(&dir, address);
     }
@@ -70,7 +70,7 @@ fn write_duplicate_marker(dir: &ClusterDir, original: &str) {
 
 /// Whether another process at `address` presents host `id`'s certificate. `lease` identifies this process,
 /// which may reach itself through NAT.
-async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
+async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
     if is_local_address(address) {
         return false;
     }
@@ -89,7 +89,7 @@ async fn responds_as(transport: &PeerTransport, (id, lease): (&str, &str), addre
 
 /// Starts a store relay on a private port and returns a client for it, so that the engine cannot register the
 /// original host's containers again.
-pub(super) async fn private_relay(
+pub(super) async fn start_private_relay(
     own: &LocalHostConfig,
     upstreams: &Arc<Upstreams>,
 ) -> Result<(Option<Relay>, EtcdClient), ClusterError> {
@@ -109,11 +109,11 @@ pub(super) async fn private_relay(
 impl JoinedHost {
     /// Checks whether another machine has this host's identity at `address`, and if so marks this one as a duplicate.
     pub(super) async fn has_original_at(&self, address: &str) -> bool {
-        let is_found = responds_as(
+        let is_found = is_identity_in_use_at(
             &self.transport,
             (&self.identity.id, &self.identity.lease),
             address,
-            self.identity.own().port,
+            self.identity.local_config().port,
         )
         .await;
         if is_found {

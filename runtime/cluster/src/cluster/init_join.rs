@@ -11,14 +11,14 @@ use http::{HeaderName, Method};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::addresses::{first_address, is_local_address, resolve, with_port};
+use super::addresses::{first_address, is_local_address, resolve, with_default_port};
 use super::local_keys::LocalKeys;
 use super::maintenance::request_members;
 use super::{Cluster, listen};
 use crate::error::ClusterError;
-use crate::identity::ca::{generate_ca, new_key};
+use crate::identity::ca::{generate_ca, generate_key_pair};
 use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, FORMAT, HOST_PEM_FILE, LocalHostConfig};
-use crate::identity::machine::describe;
+use crate::identity::machine::build_host_record;
 use crate::identity::machine::now;
 use crate::identity::random_id;
 use crate::identity::token::{JoinToken, MAX_ADDRESSES};
@@ -29,7 +29,7 @@ use crate::membership::roles::StoreRole;
 use crate::membership::rotation::key_header;
 use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerService, PeerTransport, fingerprint};
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::document_key as key;
 
 /// Raft peer port of store members.
 pub(super) const PEER_PORT: u16 = 2380;
@@ -39,7 +39,7 @@ const JOIN_TOKEN_TTL_SECS: u64 = 86_400;
 const STORE_START_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-fn already_joined() -> ClusterError {
+fn already_joined_error() -> ClusterError {
     ClusterError::unavailable(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
     )
@@ -91,14 +91,14 @@ impl Cluster {
     pub async fn up(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
-            return Err(already_joined());
+            return Err(already_joined_error());
         }
         self.store_control.check_role_change()?;
         let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
         let id = random_id()?;
         let own = LocalHostConfig {
             format: FORMAT,
-            name: describe(String::new(), &self.settings.host_name, "", String::new(), 0).name,
+            name: build_host_record(String::new(), &self.settings.host_name, "", String::new(), 0).name,
             address: addresses.address,
             port: addresses.port,
             listen: addresses.listen,
@@ -113,7 +113,7 @@ impl Cluster {
         };
         let listener = listen(&own).await?;
         let authority = generate_ca()?;
-        let (secret, public) = new_key()?;
+        let (secret, public) = generate_key_pair()?;
         self.dir.write(CA_CERT_FILE, &authority.certificate)?;
         self.dir.write(CA_KEY_FILE, &authority.key)?;
         let certificate = authority.sign(&own.id, &public)?;
@@ -130,11 +130,11 @@ impl Cluster {
         self.store_control.set_role(role).await?;
         self.clear_directory(own).await?;
         self.store_control.archive_saved_store()?;
-        self.dir.set_host(own)?;
+        self.dir.write_host_config(own)?;
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.wait_until_ready(own).await;
-        self.store_control.advertise(self.advertised()).await
+        self.store_control.advertise(self.registration_settings()).await
     }
 
     /// Deletes any existing cluster keys. Until now any client could have planted a join token or container
@@ -183,7 +183,7 @@ impl Cluster {
         };
         let started = Instant::now();
         loop {
-            match write_host(&joined.store.client, &joined.identity.document(), true).await {
+            match write_host(&joined.store.client, &joined.identity.host_record(), true).await {
                 Ok(()) => return Ok(()),
                 Err(error) if started.elapsed() < STORE_START_TIMEOUT && error.may_pass() => {
                     sleep(RETRY_INTERVAL).await
@@ -221,9 +221,9 @@ impl Cluster {
     /// # Errors
     /// Fails outside a cluster, or if the store does not respond.
     pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
-        let joined = self.joined().ok_or_else(not_joined)?;
+        let joined = self.joined().ok_or_else(not_joined_error)?;
         let secret = renew_secret(&joined.store.client, is_new).await?;
-        let own = joined.identity.own();
+        let own = joined.identity.local_config();
         let mut addresses = joined.store.view.borrow().members(&own.id);
         if own.is_member {
             addresses.insert(0, crate::state::view::host_port(&own.address, own.port));
@@ -244,7 +244,7 @@ impl Cluster {
     pub async fn join(&self, request: &JoinRequest) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
-            return Err(already_joined());
+            return Err(already_joined_error());
         }
         self.store_control.check_role_change()?;
         self.store_control.check_gateway()?;
@@ -259,9 +259,9 @@ impl Cluster {
             &self.settings.bridge,
         )
         .await?;
-        let (secret, public_key) = new_key()?;
+        let (secret, public_key) = generate_key_pair()?;
         let id = random_id()?;
-        let host = describe(
+        let host = build_host_record(
             id,
             &self.settings.host_name,
             &self.settings.version,
@@ -302,13 +302,13 @@ impl Cluster {
             Err(error) => Err(error),
         };
         match entered {
-            Ok(copied) => copied.map_err(|error| incomplete_copy(&error)),
+            Ok(copied) => copied.map_err(|error| incomplete_key_copy_error(&error)),
             Err(error) => Err(self.abort_join(&own, &token.addresses, error).await),
         }
     }
 
     async fn abort_join(&self, own: &LocalHostConfig, members: &[String], error: ClusterError) -> ClusterError {
-        let is_withdrawn = self.withdraw(own, members).await;
+        let is_withdrawn = self.undo_admission(own, members).await;
         let error = match self.revert_to_standalone(StoreRole::Standalone).await {
             Ok(()) => error,
             Err(also) => ClusterError::unavailable(format!("{error}; {also}")),
@@ -323,7 +323,7 @@ impl Cluster {
     }
 
     /// Reads the keys to copy, after cutting clients off from the local store.
-    async fn final_keys(&self, request: &JoinRequest) -> Result<LocalKeys, ClusterError> {
+    async fn isolate_store_and_read_keys(&self, request: &JoinRequest) -> Result<LocalKeys, ClusterError> {
         if !LocalKeys::must_read(request) {
             return Ok(LocalKeys::default());
         }
@@ -344,14 +344,14 @@ impl Cluster {
         // The local client address is about to serve the cluster's store, where containers are registered
         // under different addresses.
         self.store_control.pause_registration(true).await?;
-        let kept = self.final_keys(request).await?;
+        let kept = self.isolate_store_and_read_keys(request).await?;
         self.store_control.set_role(StoreRole::Stopped).await?;
         self.store_control.archive_saved_store()?;
-        self.dir.set_host(own)?;
+        self.dir.write_host_config(own)?;
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         let copied = kept.copy_to(&self.store).await;
-        self.store_control.advertise(self.advertised()).await?;
+        self.store_control.advertise(self.registration_settings()).await?;
         // The join succeeds even if promotion to member fails. The maintenance loop retries it.
         if self.wait_until_ready(own).await
             && let Some(joined) = self.joined()
@@ -367,7 +367,7 @@ impl Cluster {
 
     /// Undoes the admission after a failed join, via the members that admitted this host. Returns false if
     /// that is not confirmed.
-    async fn withdraw(&self, own: &LocalHostConfig, members: &[String]) -> bool {
+    async fn undo_admission(&self, own: &LocalHostConfig, members: &[String]) -> bool {
         self.stop_agents().await;
         let Ok(transport) = PeerTransport::open(self.dir.clone()) else {
             return false;
@@ -390,7 +390,7 @@ impl Cluster {
     }
 }
 
-fn incomplete_copy(error: &ClusterError) -> ClusterError {
+fn incomplete_key_copy_error(error: &ClusterError) -> ClusterError {
     ClusterError::unavailable(format!(
         "this host has joined the cluster, but not all its keys were written there ({error}). For the others: berth leave, which \
          brings its old store back, and join again"
@@ -404,7 +404,7 @@ fn read_token(request: &JoinRequest) -> Result<JoinToken, ClusterError> {
         token.addresses = request
             .remote_addrs
             .iter()
-            .map(|text| with_port(text, DEFAULT_CLUSTER_PORT))
+            .map(|text| with_default_port(text, DEFAULT_CLUSTER_PORT))
             .collect();
     }
     let is_here = |endpoint: &String| {
@@ -464,6 +464,6 @@ async fn request_admission(
     }
 }
 
-pub(crate) fn not_joined() -> ClusterError {
+pub(crate) fn not_joined_error() -> ClusterError {
     ClusterError::unavailable("This node is not part of a swarm")
 }

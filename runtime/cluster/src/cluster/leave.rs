@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::document_key as key;
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
 use berth_wire::transaction::{DeleteWrite, Transaction, Write};
 use tokio::time::{Instant, sleep};
 
-use super::init_join::not_joined;
+use super::init_join::not_joined_error;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::membership::roles::StoreRole;
@@ -31,7 +31,7 @@ impl Cluster {
     /// Removes another host from the cluster. It must join again to return.
     pub(crate) async fn remove_host(&self, host: &HostDocument, force: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
-        let joined = self.joined().ok_or_else(not_joined)?;
+        let joined = self.joined().ok_or_else(not_joined_error)?;
         let failed = |error: SdkError| {
             let reason = error.chain();
             ClusterError::unavailable(format!("{} is still a host of the cluster: {reason}", host.name))
@@ -74,7 +74,7 @@ impl Cluster {
     /// Fails if the other hosts cannot be notified, unless `force` is set.
     pub async fn leave(&self, force: bool) -> Result<Vec<String>, ClusterError> {
         let _guard = self.change_lock.lock().await;
-        let joined = self.joined().ok_or_else(not_joined)?;
+        let joined = self.joined().ok_or_else(not_joined_error)?;
         let mut warning = None;
         let was_last = match self.deregister(&joined, force).await {
             Ok(was_last) => was_last,
@@ -111,8 +111,9 @@ impl Cluster {
     /// Switches to a standalone store. The last host keeps the cluster's keys.
     async fn become_standalone(&self, joined: &JoinedHost, was_last: bool) -> Result<(), ClusterError> {
         joined.remove_foreign_containers(&joined.store.snapshot()).await?;
-        let holds_member =
-            joined.identity.own().is_member || self.store_control.has_saved_store() || self.store_control.was_removed();
+        let holds_member = joined.identity.local_config().is_member
+            || self.store_control.has_saved_store()
+            || self.store_control.was_removed();
         if holds_member && !was_last {
             return self.revert_to_standalone(StoreRole::Restored).await;
         }
@@ -136,7 +137,7 @@ impl Cluster {
         }
         let read = || retry(|| QuorumView::read(&joined.store.client));
         let mut state = read().await.map_err(no_majority)?;
-        let own = joined.identity.own();
+        let own = joined.identity.local_config();
         if let Some(recorded) = state.hosts.get(&own.id)
             && joined.has_original_at(&recorded.address).await
         {
@@ -181,10 +182,10 @@ impl Cluster {
         let deleted = joined.delete_records(&state, is_last).await;
         let Err(error) = deleted else { return Ok(is_last) };
         self.restart_agents(joined);
-        Err(self.unconfirmed_leave(&error, is_last))
+        Err(self.unconfirmed_leave_error(&error, is_last))
     }
 
-    fn unconfirmed_leave(&self, error: &SdkError, is_last: bool) -> ClusterError {
+    fn unconfirmed_leave_error(&self, error: &SdkError, is_last: bool) -> ClusterError {
         if is_last && is_conflict(error) {
             return ClusterError::unavailable(
                 "the host stays in its cluster, which another host has just joined: try again",

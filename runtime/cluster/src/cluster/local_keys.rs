@@ -65,7 +65,7 @@ impl LocalKeys {
         };
         let root = store.get("/", options).await;
         let root = root.map_err(|error| ClusterError::internal("reading the keys of this host's own store", &error))?;
-        collect(root.event.node, services, None, &mut keys);
+        collect_v2_entries(root.event.node, services, None, &mut keys);
         keys.directories.reverse();
         keys.v3 = read_unleased_keys(store).await.map_err(|error| {
             ClusterError::bad_request(format!(
@@ -82,7 +82,7 @@ impl LocalKeys {
             .v2
             .keys()
             .cloned()
-            .chain(keys.v3.iter().map(v3_name))
+            .chain(keys.v3.iter().map(describe_v3_key))
             .take(MAX_KEYS_IN_ERROR)
             .collect();
         Err(ClusterError::bad_request(format!(
@@ -161,7 +161,7 @@ async fn copy_v2(store: EtcdClient, Entry { node, deadline }: Entry, needs_ttl: 
 }
 
 async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> {
-    let name = v3_name(&pair);
+    let name = describe_v3_key(&pair);
     let is_free = Compare {
         key: pair.key.clone(),
         target: CompareTarget::Create as i32,
@@ -170,7 +170,7 @@ async fn copy_v3(store: EtcdClient, pair: KeyValue) -> Result<(), ClusterError> 
     };
     let request = TxnRequest {
         compare: vec![is_free],
-        ..TxnRequest::only(PutRequest {
+        ..TxnRequest::with_single_operation(PutRequest {
             key: pair.key,
             value: pair.value,
             ..PutRequest::default()
@@ -190,7 +190,7 @@ fn warn_key_exists(key: &str) {
     tracing::warn!(key, "key already exists in the cluster; keeping the cluster's value");
 }
 
-fn v3_name(pair: &KeyValue) -> String {
+fn describe_v3_key(pair: &KeyValue) -> String {
     format!("{} in v3", pair.key.escape_ascii())
 }
 
@@ -219,14 +219,14 @@ async fn read_unleased_keys(store: &EtcdClient) -> Result<Vec<KeyValue>, V3Error
 }
 
 /// Collects all values under a node except registrations (service keys with a TTL). Directories follow their children.
-fn collect(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut LocalKeys) {
+fn collect_v2_entries(mut node: Node, services: &str, inherited: Option<Instant>, found: &mut LocalKeys) {
     let is_service = services.len() > 1 && Path::new(&node.key).starts_with(services);
     let (expires, before) = (node.expiration.is_some(), found.v2.len());
     let ttl = Duration::from_secs(node.ttl.unwrap_or(0).max(0).cast_unsigned());
     let own = Instant::now().checked_add(ttl).filter(|_| expires);
     let deadline = own.into_iter().chain(inherited).min();
     for child in std::mem::take(&mut node.nodes) {
-        collect(child, services, deadline, found);
+        collect_v2_entries(child, services, deadline, found);
     }
     if node.dir {
         if expires && found.v2.len() > before {
@@ -260,7 +260,7 @@ mod tests {
             ..Node::default()
         };
         let mut found = LocalKeys::default();
-        collect(root, "/services", None, &mut found);
+        collect_v2_entries(root, "/services", None, &mut found);
         assert_eq!(
             found.v2.into_keys().collect::<Vec<_>>(),
             ["/a", "/services/static/80-tcp", "/services2/b"]

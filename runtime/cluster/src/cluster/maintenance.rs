@@ -49,7 +49,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         let Some(cluster) = cluster.upgrade() else { return };
         if is_duplicate(&joined).await {
             // Spawned, because becoming a duplicate aborts this task.
-            tokio::spawn(cluster.become_duplicate(joined.identity.own()));
+            tokio::spawn(cluster.become_duplicate(joined.identity.local_config()));
             return;
         }
         for done in [
@@ -57,7 +57,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             cluster.refresh_address(&joined, &mut address).await,
             renew(&joined, &mut is_ca_synced).await,
             sync_ca_certificate(&joined, &mut is_ca_synced).await,
-            publish_document(&joined).await,
+            update_host_record(&joined).await,
             cluster.reconcile_role(&joined).await,
         ] {
             if let Err(error) = done {
@@ -77,7 +77,7 @@ async fn is_duplicate(joined: &JoinedHost) -> bool {
         .get(&joined.identity.id)
         .map(|host| host.address.clone());
     joined
-        .has_original_at(&recorded.unwrap_or_else(|| joined.identity.own().address))
+        .has_original_at(&recorded.unwrap_or_else(|| joined.identity.local_config().address))
         .await
 }
 
@@ -99,7 +99,7 @@ impl Cluster {
     /// Tracks changes of the interface address, unless the operator set the advertise address. A member
     /// announces its address to its peers at startup, even without a quorum.
     async fn refresh_address(&self, joined: &JoinedHost, state: &mut AddressState) -> Result<(), ClusterError> {
-        let own = joined.identity.own();
+        let own = joined.identity.local_config();
         if own.is_fixed || *state != AddressState::TrackingRoute && is_local_address(&own.address) {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl Cluster {
             let role = StoreRole::Member(self.member_settings(&own, None));
             self.store_control.set_role(role).await?;
         }
-        self.store_control.advertise(self.advertised()).await
+        self.store_control.advertise(self.registration_settings()).await
     }
 
     async fn reconcile_role(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
@@ -134,16 +134,16 @@ impl Cluster {
         let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(());
         };
-        self.step_down(joined).await?;
+        self.demote_if_needed(joined).await?;
         self.replace_lost_member(joined).await?;
         self.promote_if_needed(joined).await
     }
 }
 
 /// Updates the host record if it is stale. A missing record means that the host was removed.
-async fn publish_document(joined: &JoinedHost) -> Result<(), ClusterError> {
+async fn update_host_record(joined: &JoinedHost) -> Result<(), ClusterError> {
     let view = joined.store.snapshot();
-    let document = joined.identity.document();
+    let document = joined.identity.host_record();
     let Some(known) = view.hosts.get(&joined.identity.id) else {
         if view.is_synced {
             tracing::warn!(
@@ -167,12 +167,12 @@ async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Re
     let body = query_of(&[("value", &serde_json::to_string(document).unwrap_or_default())]);
     let target = format!(
         "/v2/keys{}?prevExist=true",
-        berth_scheduler::keys::of("hosts", &joined.identity.id)
+        berth_scheduler::keys::document_key("hosts", &joined.identity.id)
     );
-    let members = joined.identity.own().peers;
+    let members = joined.identity.local_config().peers;
     if request_members(
         &joined.transport,
-        &joined.identity.own().key,
+        &joined.identity.local_config().key,
         &members,
         (Method::PUT, &target),
         body,

@@ -18,7 +18,7 @@ use crate::identity::ca::TLS_SERVER_NAME;
 use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, ClusterDir, HOST_PEM_FILE, LocalHostConfig};
 use crate::membership::join::{CA_KEY_PATH as GET_AUTHORITY_KEY, PemResponse};
 use crate::membership::roles::{
-    FailedPromotion, MemberSettings, StoreRole, replaceable_members, should_be_member, vacancies,
+    FailedPromotion, MemberSettings, StoreRole, missing_member_count, replaceable_members, should_be_member,
 };
 use crate::state::commit::write_host;
 use crate::state::view::host_port;
@@ -103,7 +103,7 @@ async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), Clust
     )))
 }
 
-fn settings(
+fn build_member_settings(
     dir: &ClusterDir,
     own: &LocalHostConfig,
     initial_cluster: Option<String>,
@@ -124,9 +124,14 @@ fn settings(
 
 /// The store's role at daemon startup. `odd_voters` must be the flag passed to [`Cluster::new`].
 #[must_use]
-pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBool>) -> StoreRole {
+pub fn startup_store_role(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBool>) -> StoreRole {
     if own.is_member {
-        StoreRole::Member(settings(&ClusterDir::of(data_dir), own, None, odd_voters))
+        StoreRole::Member(build_member_settings(
+            &ClusterDir::in_data_dir(data_dir),
+            own,
+            None,
+            odd_voters,
+        ))
     } else {
         StoreRole::Stopped
     }
@@ -135,12 +140,12 @@ pub fn role_of(data_dir: &Path, own: &LocalHostConfig, odd_voters: &Arc<AtomicBo
 impl Cluster {
     /// Startup settings for this host's store member.
     pub(super) fn member_settings(&self, own: &LocalHostConfig, initial_cluster: Option<String>) -> MemberSettings {
-        settings(&self.dir, own, initial_cluster, &self.odd_voters)
+        build_member_settings(&self.dir, own, initial_cluster, &self.odd_voters)
     }
 
     /// Promotes this host to store member if the cluster needs another. The caller must hold the change lock.
     pub(super) async fn promote_if_needed(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
-        let own = joined.identity.own();
+        let own = joined.identity.local_config();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
         let last = *joined.promotion.borrow();
         if !is_wanted || last.is_some_and(FailedPromotion::is_recent) {
@@ -152,8 +157,10 @@ impl Cluster {
             return Ok(());
         };
         tracing::warn!(reason = %error, "this host cannot become a member; deferring to other gateways");
-        joined.promotion.send_replace(Some(FailedPromotion::after(last)));
-        let document = joined.identity.document();
+        joined
+            .promotion
+            .send_replace(Some(FailedPromotion::with_next_backoff(last)));
+        let document = joined.identity.host_record();
         remove_incomplete_members(joined, &[&document]).await
     }
 
@@ -172,7 +179,7 @@ impl Cluster {
         remove_incomplete_members(joined, &lost).await?;
         let members = joined.store.client.members().await.map_err(membership_error)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
-        if !is_known && vacancies(&joined.store.view.borrow(), members.len()) == 0 {
+        if !is_known && missing_member_count(&joined.store.view.borrow(), members.len()) == 0 {
             // Another host took the member slot but has not updated its record yet.
             return Ok(Ok(()));
         }
@@ -226,7 +233,7 @@ impl Cluster {
         }
         tracing::info!("this host is now a store member");
         // The maintenance loop retries if this write fails.
-        drop(write_host(&joined.store.client, &joined.identity.document(), false).await);
+        drop(write_host(&joined.store.client, &joined.identity.host_record(), false).await);
         Ok(Ok(()))
     }
 
@@ -260,7 +267,7 @@ impl Cluster {
     }
 
     /// Demotes this host to gateway if its member was replaced or has lost its data.
-    pub(super) async fn step_down(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+    pub(super) async fn demote_if_needed(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         if self.store_control.is_data_missing() {
             // The member has lost its Raft votes, so it must not rejoin under the same ID.
             joined.store.require_synced()?;

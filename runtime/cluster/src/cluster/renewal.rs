@@ -14,7 +14,7 @@ use rustls_pki_types::pem::PemObject as _;
 
 use super::JoinedHost;
 use crate::error::ClusterError;
-use crate::identity::ca::{CA_CERT_RENEW_BEFORE, HOST_CERT_RENEW_BEFORE, has_same_key, new_key};
+use crate::identity::ca::{CA_CERT_RENEW_BEFORE, HOST_CERT_RENEW_BEFORE, generate_key_pair, has_same_key};
 use crate::identity::local_host::{CA_CERT_FILE, HOST_PEM_FILE};
 use crate::identity::machine::now;
 use crate::membership::join::{PemResponse, RENEW_PATH, RenewalRequest};
@@ -66,11 +66,11 @@ pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Resul
             "the host's clock is earlier than the CA certificate's start time",
         ));
     }
-    let (key, public_key) = new_key()?;
+    let (key, public_key) = generate_key_pair()?;
     let mut chain = match joined.identity.dir.ca_key_pair() {
         Some(mut own) => {
             if ca_expired {
-                own.certificate = own.renewed()?;
+                own.certificate = own.renew_certificate()?;
             }
             own.sign(&joined.identity.id, &public_key)?
         }
@@ -94,7 +94,7 @@ async fn request_certificate(
 ) -> Result<String, ClusterError> {
     let renewal = RenewalRequest { public_key };
     let mut last_error = ClusterError::unavailable("no host could be asked for a new certificate");
-    for endpoint in joined.identity.own().peers {
+    for endpoint in joined.identity.local_config().peers {
         let granted: Result<PemResponse, ClusterError> =
             match joined.transport.dial_for_renewal(&endpoint, authority).await {
                 Ok(stream) => post_json(stream, RENEW_PATH, &renewal, RESPONSE_TIMEOUT).await,
@@ -117,7 +117,7 @@ pub(super) async fn sync_ca_certificate(joined: &JoinedHost, is_ca_synced: &mut 
     if *is_ca_synced && !is_due || !joined.store.view.borrow().is_synced {
         return Ok(());
     }
-    let key = keys::of("authority", "certificate");
+    let key = keys::document_key("authority", "certificate");
     let unavailable = |error: berth_sdk::SdkError| ClusterError::unavailable(error.chain());
     let stored = match joined.store.writer.get(&key, GetOptions::default()).await {
         Ok(response) => Some(response.event.node),
@@ -131,7 +131,11 @@ pub(super) async fn sync_ca_certificate(joined: &JoinedHost, is_ca_synced: &mut 
     let agreed = match (stored, joined.identity.dir.ca_key_pair()) {
         (Some(stored), _) if is_valid_for(&stored, CA_CERT_RENEW_BEFORE) => stored,
         (_, Some(own)) => {
-            let new = if is_due { own.renewed()? } else { own.certificate };
+            let new = if is_due {
+                own.renew_certificate()?
+            } else {
+                own.certificate
+            };
             let options = SetOptions {
                 prev_index: index,
                 prev_exist: index.is_none().then_some(false),

@@ -65,7 +65,7 @@ fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
 }
 
 /// Generates a private key and the public key to send to the CA, both in PEM.
-pub(crate) fn new_key() -> Result<(String, String), ClusterError> {
+pub(crate) fn generate_key_pair() -> Result<(String, String), ClusterError> {
     let key = KeyPair::generate().map_err(|error| certificate_error(&error))?;
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
@@ -73,7 +73,7 @@ pub(crate) fn new_key() -> Result<(String, String), ClusterError> {
 impl CaKeyPair {
     /// Issues a CA certificate with a later expiry. Subject and key are unchanged, so a host that missed the
     /// renewal and its peers still trust each other.
-    pub(crate) fn renewed(&self) -> Result<String, ClusterError> {
+    pub(crate) fn renew_certificate(&self) -> Result<String, ClusterError> {
         let key = KeyPair::from_pem(&self.key).map_err(|error| certificate_error(&error))?;
         Ok(self_sign(&key)?.certificate)
     }

@@ -18,7 +18,7 @@ pub const CA_KEY_FILE: &str = "ca-key.pem";
 pub(crate) const HOST_PEM_FILE: &str = "host.pem";
 const HOST_CONFIG_FILE: &str = "host.json";
 /// Upper estimate of the disk space that the cluster directory needs.
-const NEEDED_BYTES: usize = 256 << 10;
+const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
 /// The version of `host.json`.
 pub(crate) const FORMAT: u32 = 1;
@@ -92,11 +92,11 @@ pub(crate) struct ClusterDir(PathBuf);
 /// # Errors
 /// Fails if `host.json` cannot be read.
 pub fn read_host_config(data_dir: &Path) -> Result<Option<LocalHostConfig>, ClusterError> {
-    ClusterDir::of(data_dir).host()
+    ClusterDir::in_data_dir(data_dir).read_host_config()
 }
 
 impl ClusterDir {
-    pub(crate) fn of(data_dir: &Path) -> Self {
+    pub(crate) fn in_data_dir(data_dir: &Path) -> Self {
         Self(data_dir.join("cluster"))
     }
 
@@ -132,7 +132,7 @@ impl ClusterDir {
         self.0.join(file)
     }
 
-    pub(crate) fn host(&self) -> Result<Option<LocalHostConfig>, ClusterError> {
+    pub(crate) fn read_host_config(&self) -> Result<Option<LocalHostConfig>, ClusterError> {
         let path = self.path(HOST_CONFIG_FILE);
         let failed = |error: &(dyn std::error::Error + 'static)| {
             ClusterError::internal(&format!("reading {}", path.display()), error)
@@ -152,7 +152,7 @@ impl ClusterDir {
     }
 
     /// Writes `host.json`, which commits the host's cluster membership.
-    pub(crate) fn set_host(&self, host: &LocalHostConfig) -> Result<(), ClusterError> {
+    pub(crate) fn write_host_config(&self, host: &LocalHostConfig) -> Result<(), ClusterError> {
         let text = serde_json::to_string_pretty(host).unwrap_or_default();
         self.write(HOST_CONFIG_FILE, &text)
     }
@@ -174,7 +174,7 @@ impl ClusterDir {
     pub(crate) fn check_space(&self) -> Result<(), ClusterError> {
         let path = self.0.with_extension("probe");
         let written = File::create(&path).and_then(|mut file| {
-            file.write_all(&vec![b'x'; NEEDED_BYTES])?;
+            file.write_all(&vec![b'x'; REQUIRED_DISK_BYTES])?;
             file.sync_all()
         });
         drop(fs::remove_file(&path));
@@ -217,13 +217,13 @@ mod tests {
     fn host_config_is_readable_only_by_its_owner() {
         let scratch = tempfile::tempdir().expect("a directory");
         assert_eq!(read_host_config(scratch.path()), Ok(None));
-        let dir = ClusterDir::of(scratch.path());
+        let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
             format: FORMAT,
             id: "a1".to_owned(),
             ..LocalHostConfig::default()
         };
-        dir.set_host(&host).expect("written");
+        dir.write_host_config(&host).expect("written");
         assert_eq!(read_host_config(scratch.path()), Ok(Some(host.clone())));
         let mode = fs::metadata(dir.path(HOST_CONFIG_FILE))
             .expect("a file")
@@ -234,7 +234,7 @@ mod tests {
             format: FORMAT + 1,
             ..host
         };
-        dir.set_host(&newer).expect("written");
+        dir.write_host_config(&newer).expect("written");
         assert!(read_host_config(scratch.path()).is_err(), "a newer berth wrote it");
         dir.remove().expect("removed");
         dir.remove().expect("nothing to remove");

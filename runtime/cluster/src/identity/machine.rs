@@ -8,7 +8,7 @@ use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 const MAX_NAME_BYTES: usize = 63;
 
 /// Builds this machine's host record. The name is for display and may not be unique yet.
-pub(crate) fn describe(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
+pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: String, port: u16) -> HostDocument {
     let mut name: String = name
         .chars()
         .map(|ch| {
@@ -48,7 +48,7 @@ pub(crate) fn now() -> i64 {
 }
 
 /// The load average of the last minute.
-pub(crate) fn load() -> f64 {
+pub(crate) fn load_average() -> f64 {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ')
         .next()

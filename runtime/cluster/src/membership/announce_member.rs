@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, transport: Arc<PeerTransport>) {
     loop {
         sleep(INTERVAL).await;
-        let (own, view) = (identity.own(), store.snapshot());
+        let (own, view) = (identity.local_config(), store.snapshot());
         if !own.is_member || !view.is_ready(&own.id) {
             continue;
         }

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::Receiver<Option<FailedPromotion>>) {
     let mut strays = agent.strays.subscribe();
-    let key = keys::of("faults", &agent.identity.id);
+    let key = keys::document_key("faults", &agent.identity.id);
     let (mut images, mut unreachable) = (
         agent.fetching.failures.subscribe(),
         agent.engines.unreachable.subscribe(),
@@ -78,13 +78,13 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
             _ = unreachable.changed() => {}
             _ = strays.changed() => {}
             Ok(()) = promotion.changed() => {}
-            () = recheck(&agent, &faults), if !is_stored || faults != HostFaults::default() => {}
+            () = recheck_unreachable_hosts(&agent, &faults), if !is_stored || faults != HostFaults::default() => {}
         }
     }
 }
 
 /// After a pause, tries the unreachable hosts again.
-async fn recheck(agent: &AgentState, faults: &HostFaults) {
+async fn recheck_unreachable_hosts(agent: &AgentState, faults: &HostFaults) {
     sleep(POLL_INTERVAL).await;
     let mut probes = JoinSet::new();
     for host in &faults.unreachable {

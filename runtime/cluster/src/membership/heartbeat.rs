@@ -7,7 +7,7 @@ use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
 use berth_discovery::follow::{IDLE_CONNECTION_TIMEOUT, until_multiple_of};
 use berth_scheduler::AWAY;
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -20,7 +20,7 @@ use crate::transport::relay::Upstreams;
 /// [`LEASE_HEARTBEAT_INTERVAL`], so two may be missed.
 const LEASE_TTL_SECS: u64 = 3 * LEASE_HEARTBEAT_INTERVAL.as_secs();
 /// A lease renewal slower than this makes a gateway probe for a better member.
-const SLOW_RENEWAL: Duration = Duration::from_millis(700);
+const SLOW_RENEWAL_THRESHOLD: Duration = Duration::from_millis(700);
 /// Lease TTL after the daemon exits and leaves its containers running.
 const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
 /// Two foreign writes to the lease within this window indicate a cloned host. A single one may be a backup restore.
@@ -71,7 +71,7 @@ impl Heartbeat {
             };
             let started = Instant::now();
             let mut renewal = std::pin::pin!(store.set(&key, lease, &options));
-            let prompt = timeout_at(started + SLOW_RENEWAL, &mut renewal).await;
+            let prompt = timeout_at(started + SLOW_RENEWAL_THRESHOLD, &mut renewal).await;
             if !matches!(prompt, Ok(Ok(_))) {
                 self.upstreams.probe_requested.notify_one();
             }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use berth_discovery::follow::until_multiple_of;
 use berth_scheduler::StoredStatus;
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::cluster::{HostStatus, Inventory};
 use berth_wire::docker::ContainerSummary;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::agent::AgentState;
-use crate::agent::documents::{MAX_LISTED, is_anonymous, is_user_network};
+use crate::agent::documents::{MAX_INVENTORY_ITEMS, is_anonymous, is_user_network};
 use crate::error::ClusterError;
-use crate::identity::machine::{load, meminfo_bytes, now};
+use crate::identity::machine::{load_average, meminfo_bytes, now};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Coalesces a burst of changes into one status write.
@@ -47,7 +47,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             placed.extend(agent.records.ids());
             let status = HostStatus {
                 containers,
-                load: load(),
+                load: load_average(),
                 memory_free: meminfo_bytes("MemAvailable:"),
                 time: now(),
                 inventory: inventory(&agent).await?,
@@ -121,12 +121,15 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     Ok(Inventory {
         images: images
             .into_iter()
-            .take(MAX_LISTED)
+            .take(MAX_INVENTORY_ITEMS)
             .map(|image| (image.id, image.repo_tags))
             .collect(),
-        volumes: volumes.filter(|name| !is_anonymous(name)).take(MAX_LISTED).collect(),
+        volumes: volumes
+            .filter(|name| !is_anonymous(name))
+            .take(MAX_INVENTORY_ITEMS)
+            .collect(),
         networks: networks
-            .take(MAX_LISTED)
+            .take(MAX_INVENTORY_ITEMS)
             .map(|network| (network.id, network.name))
             .collect(),
         reserved: agent.reserved(),

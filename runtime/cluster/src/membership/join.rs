@@ -22,7 +22,7 @@ use crate::state::commit::write_host;
 use crate::state::view::{QuorumView, View, host_port};
 use crate::transport::http::post_json;
 use crate::transport::tls::{connect_pinned, is_unknown_ca};
-use berth_scheduler::keys::{membership, next_ca, of as key};
+use berth_scheduler::keys::{document_key as key, membership, next_ca};
 
 /// The routes of the peer server.
 pub(crate) const JOIN_PATH: &str = "/join";
@@ -182,7 +182,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
     let failed = |error: SdkError| ClusterError::unavailable(format!("the cluster's store: {}", error.chain()));
     loop {
         let state = QuorumView::read(host.store).await.map_err(failed)?;
-        check_state(&state, host, joining)?;
+        check_cluster_accepts_join(&state, host, joining)?;
         // An interrupted join from the same machine may have left a host record with no lease or status.
         let stale = state.hosts.values().find(|old| {
             let was_active = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
@@ -231,7 +231,11 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
     }
 }
 
-fn check_state(state: &QuorumView, host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<(), ClusterError> {
+fn check_cluster_accepts_join(
+    state: &QuorumView,
+    host: &AdmittingHost<'_>,
+    joining: &HostDocument,
+) -> Result<(), ClusterError> {
     if !state.hosts.contains_key(host.id) {
         return Err(ClusterError::unavailable(format!("{} has left the cluster", host.name)));
     }
@@ -326,7 +330,7 @@ fn unique_name(view: &View, id: &str, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::machine::describe;
+    use crate::identity::machine::build_host_record;
 
     #[test]
     fn duplicate_host_name_gets_a_numeric_suffix() {
@@ -346,9 +350,12 @@ mod tests {
             "raspberrypi",
             "an existing host keeps its name"
         );
-        let host = describe("x".to_owned(), "my host,\n=", "1", String::new(), 1);
+        let host = build_host_record("x".to_owned(), "my host,\n=", "1", String::new(), 1);
         assert_eq!(host.name, "my-host---");
-        assert_eq!(describe("x".to_owned(), "", "1", String::new(), 1).name, "host");
+        assert_eq!(
+            build_host_record("x".to_owned(), "", "1", String::new(), 1).name,
+            "host"
+        );
     }
 
     #[test]

@@ -137,7 +137,7 @@ impl PeerServer {
                         .map(|()| None)
                 }
                 (Some(purpose), Some((host, true))) => Ok(Some((stream, purpose, host.clone()))),
-                _ => Err(not_admitted()),
+                _ => Err(unknown_host_io_error()),
             }
         };
         let Some((mut stream, purpose, host)) = probation.run(identifying).await.ok_or(io::ErrorKind::TimedOut)??
@@ -155,7 +155,7 @@ impl PeerServer {
         };
         tokio::select! {
             forwarded = forwarding => forwarded,
-            _ = revoked.changed() => Err(not_admitted()),
+            _ = revoked.changed() => Err(unknown_host_io_error()),
         }
     }
 
@@ -165,7 +165,7 @@ impl PeerServer {
         if self.store.has_host(host).await? {
             Ok(())
         } else {
-            Err(not_a_host())
+            Err(unknown_host_error())
         }
     }
 
@@ -174,7 +174,7 @@ impl PeerServer {
         let engine = UnixStream::connect(&self.engine).await?;
         tokio::select! {
             biased;
-            () = self.store.wait_for_removal(host) => Err(not_admitted()),
+            () = self.store.wait_for_removal(host) => Err(unknown_host_io_error()),
             piped = pipe(caller, engine) => piped,
         }
     }
@@ -192,7 +192,7 @@ impl PeerServer {
         let request = FirstRequest::read(caller).await?;
         let (shown, keys) = (
             Sha256::digest(request.header(HOSTS_KEY)),
-            self.identity.own().accepted_keys(),
+            self.identity.local_config().accepted_keys(),
         );
         if keys.iter().any(|key| Sha256::digest(key) == shown) {
             return Ok((None, Some(request)));
@@ -263,7 +263,7 @@ impl PeerServer {
             let is_revoked = revoked.has_changed().unwrap_or(true);
             let (status, body) = match response.and_then(|body| {
                 if is_revoked && !is_rotation {
-                    Err(not_a_host())
+                    Err(unknown_host_error())
                 } else {
                     Ok(body)
                 }
@@ -290,7 +290,7 @@ impl PeerServer {
                 let host = join::AdmittingHost {
                     id: &self.identity.id,
                     name: &self.identity.name(),
-                    key: &self.identity.own().key,
+                    key: &self.identity.local_config().key,
                     ca: self.ca_key_pair()?,
                     store: &self.store.client,
                     view: self.store.view.borrow().clone(),
@@ -330,7 +330,7 @@ impl PeerServer {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
                 json(&PemResponse { text })
             }
-            _ => Err(not_a_host()),
+            _ => Err(unknown_host_error()),
         }
     }
 
@@ -345,13 +345,13 @@ impl PeerServer {
     }
 }
 
-fn not_a_host() -> ClusterError {
+fn unknown_host_error() -> ClusterError {
     ClusterError::Forbidden(
         "this host does not belong to the cluster: berth leave --force, and then berth join".to_owned(),
     )
 }
 
-fn not_admitted() -> io::Error {
+fn unknown_host_io_error() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, "not a host of this cluster")
 }
 

@@ -145,7 +145,7 @@ fn target_member_count(hosts: usize) -> usize {
 }
 
 /// How many more members the cluster needs, given the current count.
-pub(crate) fn vacancies(view: &View, members: usize) -> usize {
+pub(crate) fn missing_member_count(view: &View, members: usize) -> usize {
     target_member_count(view.hosts.len()).saturating_sub(members)
 }
 
@@ -158,7 +158,7 @@ pub(crate) struct FailedPromotion {
 
 impl FailedPromotion {
     /// The backoff doubles, because each attempt may interrupt the gateway's clients.
-    pub(crate) fn after(last: Option<Self>) -> Self {
+    pub(crate) fn with_next_backoff(last: Option<Self>) -> Self {
         let backoff = last.map_or(INITIAL_BACKOFF, |last| (last.backoff * 2).min(MAX_BACKOFF));
         Self {
             at: Instant::now(),
@@ -171,7 +171,7 @@ impl FailedPromotion {
     }
 }
 
-fn has_failed(view: &View, host: &str) -> bool {
+fn has_failed_promotion(view: &View, host: &str) -> bool {
     view.faults.get(host).is_some_and(|faults| faults.has_failed_as_member)
 }
 
@@ -179,13 +179,13 @@ fn has_failed(view: &View, host: &str) -> bool {
 /// while there are too few other candidates.
 pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     let members = view.hosts.values().filter(|host| host.is_member).count();
-    let vacancies = vacancies(view, members);
+    let vacancies = missing_member_count(view, members);
     let mut next: Vec<_> = view
         .hosts
         .values()
         .filter(|host| !host.is_member && (view.down_for(&host.id).is_none() || host.id == own))
-        .filter(|host| host.id == own || !has_failed(view, &host.id))
-        .map(|host| (has_failed(view, &host.id), host.since, host.id.as_str()))
+        .filter(|host| host.id == own || !has_failed_promotion(view, &host.id))
+        .map(|host| (has_failed_promotion(view, &host.id), host.since, host.id.as_str()))
         .collect();
     next.sort_unstable();
     next.iter().take(vacancies).any(|(.., id)| *id == own)
@@ -197,7 +197,7 @@ pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a Host
         .hosts
         .values()
         .filter(|host| !host.is_member && view.is_ready(&host.id));
-    let first = gateways.min_by_key(|host| (has_failed(view, &host.id), host.since, &host.id));
+    let first = gateways.min_by_key(|host| (has_failed_promotion(view, &host.id), host.since, &host.id));
     if first.is_none_or(|first| first.id != own) {
         return Vec::new();
     }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
-use crate::identity::ca::{CaKeyPair, new_key};
+use crate::identity::ca::{CaKeyPair, generate_key_pair};
 use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, HOST_PEM_FILE};
 use crate::membership::roles::StoreControl;
 use crate::state::ClusterStore;
@@ -117,7 +117,7 @@ impl Rotation {
         }
         dir.update_pem_blocks(CA_CERT_FILE, |trusted| phase.apply_to(trusted, &authority.certificate))?;
         if *phase == Phase::Switch {
-            let (private, public) = new_key()?;
+            let (private, public) = generate_key_pair()?;
             dir.write(HOST_PEM_FILE, &(private + &authority.sign(&self.identity.id, &public)?))?;
         }
         Ok(())

@@ -26,7 +26,7 @@ impl Router {
         for (kind, order) in [("since", Ordering::Greater), ("before", Ordering::Less)] {
             for reference in filters.remove(kind).unwrap_or_default() {
                 let created = match self.find_container(&reference).await {
-                    Ok((host, id)) => self.created(&host, &id).await?,
+                    Ok((host, id)) => self.creation_time(&host, &id).await?,
                     Err(error) if error.status() == 404 => None,
                     Err(error) => return Err(error),
                 };
@@ -47,7 +47,7 @@ impl Router {
             for (time, wanted) in filters {
                 let mut order = row["Created"].as_i64().cmp(&Some(time.unix_timestamp()));
                 if order == Ordering::Equal && row["State"] != "unknown" {
-                    let created = self.created(host, row["Id"].as_str().unwrap_or_default()).await;
+                    let created = self.creation_time(host, row["Id"].as_str().unwrap_or_default()).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
                 // The store has no creation time for a container that no engine has listed.
@@ -60,8 +60,8 @@ impl Router {
         passed
     }
 
-    async fn created(&self, host: &str, id: &str) -> Result<Option<OffsetDateTime>, ClusterError> {
-        let container = self.engines.on(host).container(id).await?;
+    async fn creation_time(&self, host: &str, id: &str) -> Result<Option<OffsetDateTime>, ClusterError> {
+        let container = self.engines.for_host(host).container(id).await?;
         Ok(container.and_then(|container| OffsetDateTime::parse(&container.created, &Rfc3339).ok()))
     }
 }

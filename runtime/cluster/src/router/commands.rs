@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::{
-    Container, ContainerState, ContainerStatus, RunState, cancel_start, pinned_containers_on, retire,
+    Container, ContainerState, ContainerStatus, RunState, cancel_start, force_remove_container, pinned_containers_on,
 };
 use berth_wire::docker::ContainerInspect;
 use http::{Method, StatusCode};
@@ -16,7 +16,7 @@ use super::find::is_stray;
 use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Route, Router};
-use crate::agent::status::is_reported;
+use crate::agent::status::are_changes_reported;
 use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
 use crate::state::view::View;
@@ -52,19 +52,19 @@ pub(super) fn is_sigkill(head: &RequestHead) -> bool {
 }
 
 impl Router {
-    fn placed(&self, id: &str) -> Option<Container> {
+    fn cluster_container(&self, id: &str) -> Option<Container> {
         self.store.view.borrow().containers.get(id).cloned()
     }
 
     /// Whether a host's container is, or might be, managed by the cluster.
-    fn is_placed(&self, host: &str, id: &str) -> bool {
+    fn may_be_cluster_managed(&self, host: &str, id: &str) -> bool {
         let is_recorded = host == self.identity.id && self.agent.records.get(id).is_some();
         let view = self.store.snapshot();
         if view.containers.contains_key(id) {
             return is_recorded || !is_stray(&view, host, id);
         }
         // The container may be newer than the local view.
-        let is_unknown = view.listed_on(host).all(|entry| entry.id != id);
+        let is_unknown = view.containers_listed_on(host).all(|entry| entry.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
 
@@ -83,7 +83,7 @@ impl Router {
     async fn catch_up(&self, reference: &str, id: &str) {
         self.store.catch_up(id).await;
         let has_name = |entry: Container| entry.name() == reference.trim_start_matches('/');
-        if !id.starts_with(reference) && !self.placed(id).is_some_and(has_name) {
+        if !id.starts_with(reference) && !self.cluster_container(id).is_some_and(has_name) {
             self.store.catch_up_fully().await;
         }
     }
@@ -127,7 +127,7 @@ impl Router {
     pub(super) async fn stop(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
         let (mut host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        if !self.is_placed(&host, &id) {
+        if !self.may_be_cluster_managed(&host, &id) {
             return Ok(Route::Forward(host, target));
         }
         let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
@@ -138,8 +138,8 @@ impl Router {
                 .engines
                 .send(&host, (Method::POST, &target), &Value::Null, ENGINE_TIMEOUT)
                 .await?;
-            let has_left =
-                response.status == StatusCode::NOT_FOUND && (deadline.is_some() || self.placed(&id).is_some());
+            let has_left = response.status == StatusCode::NOT_FOUND
+                && (deadline.is_some() || self.cluster_container(&id).is_some());
             // The engine refuses a repeated `kill`.
             let was_stopped = response.status == StatusCode::NOT_MODIFIED
                 || response.status == StatusCode::CONFLICT && status.is_success();
@@ -174,7 +174,7 @@ impl Router {
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => sleep(5 * RETRY_INTERVAL).await,
             }
-            let moved = self.placed(&id).filter(Container::is_settled);
+            let moved = self.cluster_container(&id).filter(Container::is_settled);
             host = moved.as_ref().and_then(Container::host).map_or(host, str::to_owned);
         }
     }
@@ -186,12 +186,12 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
-        self.change(reference, (host, &id), head.with_segment(1, &id), body, "updated")
+        self.send_container_change(reference, (host, &id), head.with_segment(1, &id), body, "updated")
             .await
     }
 
     /// Sends a request that changes the settings or the networks of a container.
-    pub(super) async fn change(
+    pub(super) async fn send_container_change(
         &self,
         reference: &str,
         (host, id): (String, &str),
@@ -200,7 +200,9 @@ impl Router {
         done: &str,
     ) -> Result<Route, ClusterError> {
         // Let the engine produce the error for a body that is not a JSON object.
-        let (true, Ok(body @ Value::Object(_))) = (self.is_placed(&host, id), serde_json::from_slice(body)) else {
+        let (true, Ok(body @ Value::Object(_))) =
+            (self.may_be_cluster_managed(&host, id), serde_json::from_slice(body))
+        else {
             return Ok(Route::Forward(host, target));
         };
         let response = self
@@ -208,7 +210,8 @@ impl Router {
             .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported(reference, (&host, id), done, is_reported).await?;
+            self.until_reported(reference, (&host, id), done, are_changes_reported)
+                .await?;
         }
         Ok(respond(&response))
     }
@@ -221,7 +224,7 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
-        if !self.is_placed(&host, &id) {
+        if !self.may_be_cluster_managed(&host, &id) {
             return Ok(Route::Forward(host, target));
         }
         let response = self
@@ -229,7 +232,7 @@ impl Router {
             .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported(reference, (&host, &id), "unlinked", is_reported)
+            self.until_reported(reference, (&host, &id), "unlinked", are_changes_reported)
                 .await?;
         }
         Ok(respond(&response))
@@ -240,10 +243,10 @@ impl Router {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         let fails_over = self
-            .placed(&id)
+            .cluster_container(&id)
             .map_or(host != self.identity.id, |entry| entry.restarts_elsewhere())
             && !pinned_containers_on(&self.store.snapshot(), &host).contains(id.as_str());
-        if !fails_over || !self.is_placed(&host, &id) || head.has_body() {
+        if !fails_over || !self.may_be_cluster_managed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
         }
         let response = self
@@ -273,7 +276,7 @@ impl Router {
             self.catch_up(reference, id).await;
             self.require_not_replaced(reference, id)?;
             loop {
-                let inspected = self.engines.on(host).container(id).await;
+                let inspected = self.engines.for_host(host).container(id).await;
                 let inspected = inspected.map_err(|_| self.unrecorded_error(host, done))?;
                 let is_done = |entry: &Container| {
                     inspected
@@ -303,13 +306,13 @@ impl Router {
         let (host, id) = self.find_container(reference).await?;
         let target = head.with_segment(1, &id);
         // With `link`, the request removes a link rather than a container.
-        if !self.is_placed(&host, &id) || head.flag("link") {
+        if !self.may_be_cluster_managed(&host, &id) || head.flag("link") {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
         let is_host_down = host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
         let is_moving = self
-            .placed(&id)
+            .cluster_container(&id)
             .is_some_and(|entry| entry.state() != ContainerState::Settled);
         if (is_host_down || is_moving) && !head.flag("force") {
             let host = view.host_name(&host);
@@ -368,7 +371,7 @@ impl Router {
         timeout(RECORD_TIMEOUT, self.store.catch_up(id))
             .await
             .map_err(|_| unrecorded())?;
-        let Some(container) = self.placed(id) else {
+        let Some(container) = self.cluster_container(id) else {
             return Ok(respond(response));
         };
         let has_moved = container.host() != Some(host);
@@ -392,7 +395,7 @@ impl Router {
         let deadline = Instant::now() + RECORD_TIMEOUT;
         let retiring = async {
             self.store.catch_up(id).await;
-            while let Some(removal) = retire(&self.store.snapshot(), id, with_volumes) {
+            while let Some(removal) = force_remove_container(&self.store.snapshot(), id, with_volumes) {
                 if self.store.write(&removal).await != CommitOutcome::Applied {
                     sleep(RETRY_INTERVAL).await;
                 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{LocalResource, Request, submit, withdraw};
+use berth_scheduler::{LocalResource, Request, submit, withdraw_request};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ impl Router {
         let PinResult {
             mut warnings,
             empty_duplicates: empty_twins,
-        } = self.pin(&mut request, &parsed).await?;
+        } = self.pin_to_dependency_hosts(&mut request, &parsed).await?;
         request.asked.clone_from(&self.identity.id);
         request.image = image;
         request.create["Berth"] = json!({ "ImageHost": source, "Platform": head.parameter("platform") });
@@ -146,7 +146,7 @@ impl Router {
                 .await
                 .is_some()
             {
-                store.write(&withdraw(&id)).await;
+                store.write(&withdraw_request(&id)).await;
             }
         });
         Err(self.no_quorum_error(&reason).await)
@@ -203,7 +203,7 @@ impl Router {
             .get(id)
             .and_then(|entry| entry.plan.clone());
         // The withdrawal is rejected if a host is already creating the container.
-        let withdrawn = self.store.write_for_client(&withdraw(id)).await;
+        let withdrawn = self.store.write_for_client(&withdraw_request(id)).await;
         if withdrawn == CommitOutcome::Rejected
             && let Some(outcome) = self.store.wait_for_view(CREATE_TIMEOUT, outcome).await
         {

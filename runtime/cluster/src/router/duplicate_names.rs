@@ -15,7 +15,7 @@ use crate::state::view::View;
 
 /// Maps each container name in the view to the IDs that use it.
 fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
-    let listed = view.hosts.keys().flat_map(|host| view.listed_on(host));
+    let listed = view.hosts.keys().flat_map(|host| view.containers_listed_on(host));
     let listed = listed.filter_map(|one| Some((one.names.first()?.trim_start_matches('/'), &one.id)));
     let mut holders: HashMap<&str, Vec<&str>> = HashMap::new();
     for (name, id) in listed.chain(view.containers.iter().map(|(id, one)| (one.name(), id))) {

@@ -99,7 +99,7 @@ impl Router {
                 let target = if is_first {
                     head.target.clone()
                 } else {
-                    since.target(&head)
+                    since.resume_request_target(&head)
                 };
                 let router = Arc::clone(&self);
                 streams.spawn(router.follow_host(host, head.clone(), (target, since), events.clone()));
@@ -130,7 +130,7 @@ impl Router {
                 (is_new || has_left).then_some(())
             });
             tokio::select! {
-                result = self.listen(&host, &target, &events, &since) => if let Err(error) = result {
+                result = self.forward_host_events(&host, &target, &events, &since) => if let Err(error) = result {
                     tracing::debug!(host = host.name, reason = %error, "event stream from a host failed");
                 },
                 _ = restarted, if !time_left(&head).is_zero() => {}
@@ -138,12 +138,12 @@ impl Router {
             if time_left(&head).is_zero() || !self.hosts().iter().any(|known| known.id == host.id) {
                 return;
             }
-            target = since.target(&head);
+            target = since.resume_request_target(&head);
             sleep(RECONNECT_INTERVAL).await;
         }
     }
 
-    async fn listen(
+    async fn forward_host_events(
         &self,
         host: &HostDocument,
         target: &str,
@@ -201,7 +201,7 @@ impl ResumePoint {
         Self(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).into())
     }
 
-    fn target(&self, head: &RequestHead) -> String {
+    fn resume_request_target(&self, head: &RequestHead) -> String {
         let time = Duration::from_nanos(self.0.load(Ordering::Relaxed));
         let (seconds, nanos) = (time.as_secs(), time.subsec_nanos());
         head.with_parameter("since", &format!("{seconds}.{nanos:09}"))

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use regex::bytes::RegexBuilder;
 use serde_json::Value;
 
-use super::short_ids::UNIQUE_DIGITS;
+use super::short_ids::UNIQUE_ID_PREFIX_LEN;
 use crate::agent::images::familiar_name;
 
 /// Parses the `filters` parameter, in either the map or the list form.
@@ -46,7 +46,7 @@ fn matches_one(row: &Value, kind: &str, wanted: &str) -> bool {
     };
     let is_id = |id: &Value| {
         let [id, prefix] = [id.as_str().unwrap_or_default(), wanted].map(|id| id.trim_start_matches("sha256:"));
-        prefix.len() >= UNIQUE_DIGITS && id.starts_with(prefix)
+        prefix.len() >= UNIQUE_ID_PREFIX_LEN && id.starts_with(prefix)
     };
     match kind {
         "label" => match wanted.split_once('=') {

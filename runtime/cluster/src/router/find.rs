@@ -8,7 +8,7 @@ use berth_wire::docker::ContainerSummary;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::short_ids::{UNIQUE_DIGITS, is_short_id};
+use super::short_ids::{UNIQUE_ID_PREFIX_LEN, is_short_id};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -26,7 +26,7 @@ fn matches_reference<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, hos
     let mut names = names.into_iter().map(|name| name.trim_start_matches('/'));
     let of_host = reference.strip_suffix(host).and_then(|name| name.strip_suffix('.'));
     !reference.is_empty() && names.any(|name| name == reference || Some(name) == of_host)
-        || reference.len() >= UNIQUE_DIGITS && id.starts_with(reference)
+        || reference.len() >= UNIQUE_ID_PREFIX_LEN && id.starts_with(reference)
 }
 
 /// Whether the host has a stray: a leftover from before it left and rejoined, with the same ID as a cluster
@@ -92,7 +92,7 @@ fn choose_container(
     };
     let has_moved = holders.iter().any(|(_, id)| id == old);
     let is_preexisting = |(host, id): &(String, String)| {
-        view.listed_on(host)
+        view.containers_listed_on(host)
             .any(|entry| entry.id == *id && matches_reference(id, entry.names.iter().map(String::as_str), "", name))
     };
     holders
@@ -107,7 +107,7 @@ impl Router {
         let found = self.find_exact(reference).await;
         if is_short_id(reference)
             && found.as_ref().is_err_and(|error| error.status() == 404)
-            && let Some(id) = self.container_id(reference).await?
+            && let Some(id) = self.expand_container_id(reference).await?
         {
             return self.find_exact(&id).await;
         }
@@ -197,7 +197,7 @@ impl Router {
             let name = reference.trim_start_matches('/').strip_suffix(&host.name)?;
             Some((&host.id, name.strip_suffix('.')?))
         })?;
-        let inspected = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(name)).await;
+        let inspected = timeout(CONNECT_TIMEOUT, self.engines.for_host(host).container(name)).await;
         let inspected = inspected.ok()?.ok()??;
         // The view decides which instance of a cluster container is current.
         let is_elsewhere = view
@@ -212,7 +212,7 @@ impl Router {
         if id == reference {
             return NameCheck::Accepted;
         }
-        let inspected = timeout(CONNECT_TIMEOUT, self.engines.on(host).container(id)).await;
+        let inspected = timeout(CONNECT_TIMEOUT, self.engines.for_host(host).container(id)).await;
         let stored_host = view.containers.get(id).and_then(Container::host).unwrap_or(host);
         let is_match = |name: &str| {
             [host, stored_host]
@@ -250,7 +250,10 @@ impl Router {
         let view = self.store.view.borrow();
         let others = view.hosts.values().filter(|host| host.id != self.identity.id);
         let found = others
-            .flat_map(|host| view.listed_on(&host.id).map(move |container| (host, container)))
+            .flat_map(|host| {
+                view.containers_listed_on(&host.id)
+                    .map(move |container| (host, container))
+            })
             .filter(|(host, entry)| {
                 matches_reference(&entry.id, entry.names.iter().map(String::as_str), &host.name, reference)
                     && predicate(entry)

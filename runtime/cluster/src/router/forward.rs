@@ -120,7 +120,7 @@ async fn forward_upgrade_response(engine: impl AsyncRead + Unpin, mut client: Wr
     let head = read_headers(&mut engine).await?;
     client.write_all(&head).await?;
     let deadline = Instant::now() + HEADER_READ_TIMEOUT;
-    while berth_exec::unread(client.as_ref()).is_ok_and(|bytes| bytes > 0) && Instant::now() < deadline {
+    while berth_exec::unread_socket_bytes(client.as_ref()).is_ok_and(|bytes| bytes > 0) && Instant::now() < deadline {
         sleep(HEADER_POLL_INTERVAL).await;
     }
     copy_buf(&mut engine, &mut client).await?;

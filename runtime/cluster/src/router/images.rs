@@ -28,12 +28,12 @@ fn repository(name: &str) -> String {
 
 impl Router {
     /// Expands a short image ID; returns the exact reference and the rewritten request target.
-    pub(super) async fn image_target(
+    pub(super) async fn expand_image_reference(
         self: &Arc<Self>,
         head: &RequestHead,
         image: &str,
     ) -> Result<(String, String), ClusterError> {
-        let exact = self.exact_image(image).await?;
+        let exact = self.disambiguate_image(image).await?;
         if exact == image {
             return Ok((exact, head.target.clone()));
         }
@@ -43,7 +43,7 @@ impl Router {
 
     /// Removes an image from all hosts, since the scheduler copies images without the client's knowledge.
     pub(super) async fn remove_image(self: &Arc<Self>, head: &RequestHead, image: &str) -> Result<Route, ClusterError> {
-        let (image, target) = self.image_target(head, image).await?;
+        let (image, target) = self.expand_image_reference(head, image).await?;
         let view = self.store.snapshot();
         let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
         let responses = self
@@ -129,7 +129,7 @@ impl Router {
             .keys()
             .filter(|host| view.is_ready(host) && view.has_image(host, id))
         {
-            let copy = self.engines.on(host).image(id).await.ok().flatten();
+            let copy = self.engines.for_host(host).image(id).await.ok().flatten();
             if copy.is_some_and(|copy| copy.repo_tags.is_empty() && copy.repo_digests.is_empty()) {
                 let target = format!("/images/{id}");
                 drop(
@@ -171,7 +171,7 @@ impl Router {
         for name in head.parameters("names").collect::<Vec<_>>() {
             let Some((host, image)) = self.current_image(&name).await? else {
                 // Let the local engine produce the not-found error.
-                let target = format!("/images/get?names={}", encode(&self.exact_image(&name).await?));
+                let target = format!("/images/get?names={}", encode(&self.disambiguate_image(&name).await?));
                 return Ok(Route::Forward(self.identity.id.clone(), target));
             };
             images.push((name, host, image.id));
@@ -192,7 +192,7 @@ impl Router {
             for (name, _, id) in images.iter().filter(|(_, holder, _)| holder != host) {
                 if self
                     .engines
-                    .on(host)
+                    .for_host(host)
                     .image(name)
                     .await?
                     .is_none_or(|image| image.id != *id)
@@ -232,7 +232,7 @@ impl Router {
         self: &Arc<Self>,
         name: &str,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
-        let target = image_path(&self.exact_image(name).await?, "json");
+        let target = image_path(&self.disambiguate_image(name).await?, "json");
         let read = |(host, image)| Some((host, from_value::<ImageInspect>(&image).ok()?));
         let holders = self.locate_object(&target, |_| false).await?;
         let mut images: Vec<(String, ImageInspect)> = holders.into_iter().filter_map(read).collect();

@@ -22,7 +22,7 @@ use crate::transport::http::BufferedResponse;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Parses the request's filters. Invalid ones are left for the engine to reject.
-fn filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
+fn parse_filters(head: &RequestHead) -> BTreeMap<String, Vec<String>> {
     head.parameter("filters")
         .and_then(|text| parse(&text))
         .unwrap_or_default()
@@ -45,11 +45,11 @@ fn take_host_filters(filters: &mut BTreeMap<String, Vec<String>>) -> impl Fn(&Ho
 
 /// Whether a request has the filter `node`.
 pub(super) fn has_node_filter(head: &RequestHead) -> bool {
-    filters(head).contains_key("node")
+    parse_filters(head).contains_key("node")
 }
 
 /// Builds a list entry for a cluster container that no engine has listed.
-fn row_of(id: &str, entry: &Container, status: &str) -> Option<Value> {
+fn list_entry_from_store(id: &str, entry: &Container, status: &str) -> Option<Value> {
     let request = entry.request.as_ref()?;
     Some(json!({
         "Id": id, "Names": [format!("/{}", entry.name())], "Image": request.image.name, "ImageID": request.image.id,
@@ -71,19 +71,22 @@ fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
         } else {
             format!("Moving ({waits})")
         };
-        row_of(id, entry, &status)
+        list_entry_from_store(id, entry, &status)
     });
     rows.collect()
 }
 
 /// A host's containers according to the store. Container records override the host status, which lags behind them.
-fn last_reported(view: &View, host: &str) -> Vec<Value> {
-    let mut rows: Vec<Value> = view.listed_on(host).map(|container| json!(container)).collect();
+fn last_reported_containers(view: &View, host: &str) -> Vec<Value> {
+    let mut rows: Vec<Value> = view
+        .containers_listed_on(host)
+        .map(|container| json!(container))
+        .collect();
     let is_created = |entry: &Container| entry.report.as_ref().is_some_and(|report| report.is_created);
     let placed = view.containers.iter();
     for (id, entry) in placed.filter(|(_, entry)| entry.instance_host() == Some(host) && is_created(entry)) {
         if rows.iter().all(|row| row["Id"] != **id) {
-            rows.extend(row_of(id, entry, ""));
+            rows.extend(list_entry_from_store(id, entry, ""));
         }
         if let Some(row) = rows.iter_mut().find(|row| row["Id"] == **id) {
             row["Names"] = json!([format!("/{}", entry.name())]);
@@ -112,7 +115,7 @@ fn local_error(responses: &Responses) -> Option<Route> {
     }
 }
 
-fn rows(response: &BufferedResponse) -> Vec<Value> {
+fn parse_list_entries(response: &BufferedResponse) -> Vec<Value> {
     response.json().unwrap_or_default()
 }
 
@@ -126,7 +129,7 @@ fn is_replaced(view: &View, host: &str, id: &str) -> bool {
 
 impl Router {
     pub(super) async fn containers(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
-        let requested = filters(head);
+        let requested = parse_filters(head);
         let mut filters = requested.clone();
         let is_wanted = take_host_filters(&mut filters);
         let ages = self.take_age_filters(&mut filters).await?;
@@ -152,8 +155,8 @@ impl Router {
         let mut lists = Vec::new();
         for (host, response) in &responses {
             let mut rows = match response {
-                Ok(response) => rows(response),
-                Err(_) => self.last_known(host, all, &filters),
+                Ok(response) => parse_list_entries(response),
+                Err(_) => self.last_known_containers(host, all, &filters),
             };
             rows.retain(|row| {
                 let id = row["Id"].as_str().unwrap_or_default();
@@ -170,14 +173,19 @@ impl Router {
             lists.push(HostContainers { host, rows });
         }
         self.qualify_names(&view, &mut lists).await;
-        Route::json(&merge::containers(lists, &view, limit))
+        Route::json(&merge::merge_containers(lists, &view, limit))
     }
 
     /// The last reported containers of a host that does not respond. Their state is unknown.
-    fn last_known(&self, host: &HostDocument, all: bool, filters: &BTreeMap<String, Vec<String>>) -> Vec<Value> {
+    fn last_known_containers(
+        &self,
+        host: &HostDocument,
+        all: bool,
+        filters: &BTreeMap<String, Vec<String>>,
+    ) -> Vec<Value> {
         let view = self.store.snapshot();
         let silence = self.engines.unreachable_message(host);
-        let mut rows = last_reported(&view, &host.id);
+        let mut rows = last_reported_containers(&view, &host.id);
         rows.retain(|row| matches(row, all, filters));
         for row in &mut rows {
             let container = row["Id"].as_str().and_then(|id| view.containers.get(id));
@@ -260,16 +268,19 @@ impl Router {
     }
 
     pub(super) async fn images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
-        let mut images = match self.list_on_all_hosts(head, rows).await {
-            Ok(images) => merge::images(images),
+        let mut images = match self.list_on_all_hosts(head, parse_list_entries).await {
+            Ok(images) => merge::merge_images(images),
             Err(error) => return Ok(error),
         };
-        if filters(head).contains_key("dangling") {
+        if parse_filters(head).contains_key("dangling") {
             // A prefetched image is untagged on its host. Do not list it as dangling, because `rmi` by ID
             // would remove the tagged one too.
             let has_tag = |image: &Value| image["RepoTags"][0].as_str().is_some_and(|tag| !tag.starts_with('<'));
             let responses = self.query_all_hosts("/images/json").await;
-            let all = responses.iter().flat_map(|(_, response)| response).flat_map(rows);
+            let all = responses
+                .iter()
+                .flat_map(|(_, response)| response)
+                .flat_map(parse_list_entries);
             let mut tagged: HashSet<Value> = all.filter(has_tag).map(|mut image| image["Id"].take()).collect();
             let view = self.store.snapshot();
             let silent = responses.iter().filter(|(_, response)| response.is_err());
@@ -284,7 +295,7 @@ impl Router {
 
     /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
     pub(super) async fn networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
-        match self.list_on_all_hosts(head, rows).await {
+        match self.list_on_all_hosts(head, parse_list_entries).await {
             Ok(networks) => {
                 let mut networks = merge::dedup_by_field(networks, "Id");
                 let mut seen_names = Vec::new();
@@ -308,7 +319,7 @@ impl Router {
         };
         match self.list_on_all_hosts(head, list).await {
             Ok(mut volumes) => {
-                if !filters(head).is_empty() {
+                if !parse_filters(head).is_empty() {
                     // `volume rm` of a duplicated name removes the local volume, so list the name only if
                     // that one matches the filters.
                     let own = self.engines.local().volume_names().await?;
@@ -331,12 +342,12 @@ impl Router {
         }
         let documents = responses.iter().filter_map(|(_, response)| response.as_ref().ok());
         let documents = documents.filter_map(|response| response.json().ok());
-        Route::json(&merge::sum(documents.collect()))
+        Route::json(&merge::sum_json_objects(documents.collect()))
     }
 
     /// A prune must name one host, because an object unused there may be the cluster's only copy.
     pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
-        let mut filters = filters(head);
+        let mut filters = parse_filters(head);
         let nodes = filters.remove("node").unwrap_or_default();
         let hosts = self.hosts();
         let mut found = hosts

@@ -18,7 +18,7 @@ pub(super) struct HostContainers<'a> {
 
 /// Merges container lists, newest first. The first list is the local host's. On a name clash the local
 /// container keeps the name, else the cluster-managed one, else the oldest; the others become `NAME.HOST`.
-pub(super) fn containers(mut lists: Vec<HostContainers<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
+pub(super) fn merge_containers(mut lists: Vec<HostContainers<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
         names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
@@ -122,7 +122,7 @@ pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
 }
 
 /// Merges image lists by ID and combines their tags, since a prefetched copy has none.
-pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
+pub(super) fn merge_images(lists: Vec<Vec<Value>>) -> Vec<Value> {
     let mut names: BTreeMap<(String, &str), Vec<Value>> = BTreeMap::new();
     for image in lists.iter().flatten() {
         for kind in ["RepoTags", "RepoDigests"] {
@@ -149,7 +149,7 @@ pub(super) fn images(lists: Vec<Vec<Value>>) -> Vec<Value> {
 }
 
 /// Merges JSON objects of the same shape by adding numbers and concatenating arrays.
-pub(super) fn sum(documents: Vec<Value>) -> Value {
+pub(super) fn sum_json_objects(documents: Vec<Value>) -> Value {
     let add = |sum: Value, next: Value| match (sum, next) {
         (Value::Object(mut sum), Value::Object(next)) => {
             for (name, value) in next {
@@ -263,8 +263,8 @@ mod tests {
         let one = json!({ "LayersSize": 5, "Images": [1], "BuildCache": null });
         let other = json!({ "LayersSize": 7, "Images": [2, 3], "BuildCache": [4] });
         let both = json!({ "LayersSize": 12, "Images": [1, 2, 3], "BuildCache": [4] });
-        assert_eq!(sum(vec![one, other]), both);
-        assert_eq!(sum(Vec::new()), Value::Null);
+        assert_eq!(sum_json_objects(vec![one, other]), both);
+        assert_eq!(sum_json_objects(Vec::new()), Value::Null);
     }
 
     #[test]
@@ -284,12 +284,12 @@ mod tests {
                 rows: vec![row("db", 2)],
             },
         ];
-        let all = containers(lists, &View::default(), None);
+        let all = merge_containers(lists, &View::default(), None);
         let names: Vec<&str> = all.iter().flat_map(names_of).collect();
         assert_eq!(names, ["/web", "/db.bb", "/db", "/web.bb"]);
         assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
         assert_eq!(
-            containers(
+            merge_containers(
                 vec![HostContainers {
                     host: &a,
                     rows: vec![row("x", 1), row("y", 2)]
@@ -306,7 +306,7 @@ mod tests {
     fn image_tags_are_merged_across_hosts() {
         let image = |names: &[&str]| vec![json!({ "Id": "1", "RepoTags": names, "RepoDigests": [] })];
         let lists = vec![image(&["<none>:<none>"]), image(&["a:1"]), image(&["a:1", "b:1"])];
-        assert_eq!(images(lists), image(&["a:1", "b:1"]));
+        assert_eq!(merge_images(lists), image(&["a:1", "b:1"]));
     }
 
     #[test]

@@ -23,7 +23,7 @@ const NAME_CLAIM_TTL_SECS: u64 = 30;
 /// How long to wait for the view to show a removal or rename.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn conflict(name: &str, holder: &str) -> ClusterError {
+fn name_in_use_error(name: &str, holder: &str) -> ClusterError {
     ClusterError::Conflict(berth_scheduler::Rejection::name_in_use(name, holder))
 }
 
@@ -50,7 +50,7 @@ impl Router {
         let view = self.store.snapshot();
         let placed_holder = find_by_name(&view, name);
         if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != except) {
-            return Err(conflict(name, id));
+            return Err(name_in_use_error(name, id));
         }
         let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
         let reported = self.find_in_reports(name, |one| {
@@ -74,7 +74,7 @@ impl Router {
             if let Some(holder) =
                 holder.filter(|holder| Some(holder.as_str()) != except && view.eviction(&host, holder).is_none())
             {
-                return Err(conflict(name, &holder));
+                return Err(name_in_use_error(name, &holder));
             }
         }
         if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != except) {
@@ -96,7 +96,7 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let was_stray = is_stray(&self.store.snapshot(), &host, &id);
-        self.claim(name).await?;
+        self.reserve_name(name).await?;
         let renamed = async {
             // The claim has brought the view up to date.
             if self.find_container(reference).await?.1 != id {
@@ -121,14 +121,14 @@ impl Router {
         drop(
             self.store
                 .client
-                .delete(&keys::of("names", name), &DeleteOptions::default())
+                .delete(&keys::document_key("names", name), &DeleteOptions::default())
                 .await,
         );
         renamed
     }
 
     /// Reserves a name briefly, and waits until the view includes all earlier requests.
-    async fn claim(&self, name: &str) -> Result<(), ClusterError> {
+    async fn reserve_name(&self, name: &str) -> Result<(), ClusterError> {
         let options = SetOptions {
             ttl: Some(NAME_CLAIM_TTL_SECS),
             prev_exist: Some(false),
@@ -137,7 +137,7 @@ impl Router {
         match self
             .store
             .client
-            .set(&keys::of("names", name), &self.identity.id, &options)
+            .set(&keys::document_key("names", name), &self.identity.id, &options)
             .await
         {
             Ok(response) => {
@@ -147,7 +147,9 @@ impl Router {
                     .await;
                 Ok(())
             }
-            Err(error) if error.store_code() == Some(KEY_EXISTS) => Err(conflict(name, "that is being renamed")),
+            Err(error) if error.store_code() == Some(KEY_EXISTS) => {
+                Err(name_in_use_error(name, "that is being renamed"))
+            }
             // `.` and `..` are invalid both as keys and as container names.
             Err(error) if error.is_store_refusal() => Ok(()),
             Err(error) => Err(ClusterError::unavailable(format!(

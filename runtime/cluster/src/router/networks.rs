@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::request_head::RequestHead;
 use super::{Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body};
+use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body};
 use crate::agent::steps::{ensure_network, remove_if_unused};
 use crate::error::ClusterError;
 use crate::transport::http::encode;
@@ -35,7 +35,7 @@ impl Router {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         };
         let (host, id) = self.find_container(reference).await?;
-        let network = &self.exact_network(&host, network).await?;
+        let network = &self.disambiguate_network(&host, network).await?;
         let target = head.with_segment(1, network);
         let done = if head.segments().last().is_some_and(|action| action == "connect") {
             "connected"
@@ -46,9 +46,11 @@ impl Router {
             self.check_network_host(network, &host, reference).await?;
         }
         if host == self.identity.id {
-            return self.change(reference, (host, &id), target, body, done).await;
+            return self
+                .send_container_change(reference, (host, &id), target, body, done)
+                .await;
         }
-        let engine = self.engines.on(&host);
+        let engine = self.engines.for_host(&host);
         if id != reference && engine.container(reference).await?.is_none() {
             // The remote engine cannot resolve cluster-level names such as `NAME.HOST`.
             return Err(ClusterError::bad_request(format!(
@@ -68,10 +70,18 @@ impl Router {
                 )));
             }
             let keeps_subnet = is_fixed_endpoint(&request["EndpointConfig"]);
-            ensure_network(&self.agent, &host, network_id, &network_body(&here), keeps_subnet).await?;
+            ensure_network(
+                &self.agent,
+                &host,
+                network_id,
+                &network_create_body(&here),
+                keeps_subnet,
+            )
+            .await?;
             remove_if_unused(&self.agent, network_id).await;
         }
-        self.change(reference, (host, &id), target, body, done).await
+        self.send_container_change(reference, (host, &id), target, body, done)
+            .await
     }
 
     /// Rejects a network that exists only on a third host, although `network ls` lists it.
@@ -81,7 +91,7 @@ impl Router {
         host: &str,
         container: &str,
     ) -> Result<(), ClusterError> {
-        if !is_user_network(network) || self.engines.on(host).network(network).await?.is_some() {
+        if !is_user_network(network) || self.engines.for_host(host).network(network).await?.is_some() {
             return Ok(());
         }
         let holder = self.find_network(network).await;
@@ -103,7 +113,10 @@ impl Router {
         host: &str,
         network: &Value,
     ) -> Option<(String, Value)> {
-        let (project, name) = (network["Labels"][COMPOSE_PROJECT].as_str()?, network["Name"].as_str()?);
+        let (project, name) = (
+            network["Labels"][COMPOSE_PROJECT_LABEL].as_str()?,
+            network["Name"].as_str()?,
+        );
         let view = self.store.snapshot();
         let has_duplicate = |other: &String| {
             let mut networks = view
@@ -117,7 +130,10 @@ impl Router {
         if !view.hosts.keys().any(has_duplicate) {
             return None;
         }
-        let (engine, label) = (self.engines.on(host), format!("{COMPOSE_PROJECT}={project}"));
+        let (engine, label) = (
+            self.engines.for_host(host),
+            format!("{COMPOSE_PROJECT_LABEL}={project}"),
+        );
         // If the host has volumes of this project, it runs a separate project of the same name.
         if engine.is_unused("network", name).await != Ok(true)
             || engine.has_volume_with_label(&label).await != Ok(false)
@@ -125,9 +141,9 @@ impl Router {
             return None;
         }
         for other in view.hosts.keys().filter(|other| has_duplicate(other)) {
-            let engine = self.engines.on(other);
+            let engine = self.engines.for_host(other);
             if let Ok(Some(duplicate)) = engine.network(name).await
-                && duplicate["Labels"][COMPOSE_PROJECT] == project
+                && duplicate["Labels"][COMPOSE_PROJECT_LABEL] == project
                 && engine.is_unused("network", name).await == Ok(false)
             {
                 return Some((other.clone(), duplicate));
@@ -143,7 +159,7 @@ impl Router {
         head: &RequestHead,
         name: &str,
     ) -> Result<Route, ClusterError> {
-        let name = &self.exact_network(&self.identity.id, name).await?;
+        let name = &self.disambiguate_network(&self.identity.id, name).await?;
         let has = |inventory: &Inventory| network_id_in(inventory, name).is_some();
         if self.engines.local().network(name).await?.is_none() {
             self.require_majority("network", name).await?;
@@ -165,11 +181,11 @@ impl Router {
             )));
         }
         if let (Some(id), Some((chosen, Value::Object(_)))) = (ids.first(), holders.first())
-            && self.engines.on(chosen).is_unused("network", id).await == Ok(true)
+            && self.engines.for_host(chosen).is_unused("network", id).await == Ok(true)
         {
             for (host, status) in view.status.iter() {
                 if host != chosen && network_id_in(&status.inventory, id).is_some() {
-                    let engine = self.engines.on(host);
+                    let engine = self.engines.for_host(host);
                     // Ignore errors: a leftover copy stays listed, and the next removal finds it.
                     if engine.is_unused("network", id).await.unwrap_or(false) {
                         let _ = engine.remove_network(id).await;

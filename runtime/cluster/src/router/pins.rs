@@ -9,9 +9,9 @@ use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::Value;
 
 use super::networks::network_id_in;
-use super::request::{host_ip, host_path, volumes};
+use super::request::{host_ip, host_path, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, is_user_network, network_body, shared_with};
+use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body, referenced_containers};
 use crate::agent::references::PIN_PREFIX;
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -90,14 +90,14 @@ impl Router {
     }
 
     /// Pins a request to the hosts of the containers, networks, volumes and paths that it uses.
-    pub(super) async fn pin(
+    pub(super) async fn pin_to_dependency_hosts(
         self: &Arc<Self>,
         request: &mut Request,
         parsed: &CreateRequest,
     ) -> Result<PinResult, ClusterError> {
         let mut pinned = PinResult::default();
         let config = &parsed.host_config;
-        for name in shared_with(config) {
+        for name in referenced_containers(config) {
             // A link may also name a service. The engine rejects links that are neither.
             if let Ok((host, id)) = self.find_container(name).await {
                 add_pin(
@@ -121,7 +121,7 @@ impl Router {
                 .empty_duplicates
                 .extend(self.pin_network(request, name, is_bound_here).await?);
         }
-        for name in volumes(config) {
+        for name in named_volumes(config) {
             pinned.warnings.extend(self.pin_volume(request, name).await?);
             request
                 .requirements
@@ -129,7 +129,7 @@ impl Router {
                 .get_or_insert_with(|| format!("volume {name}"));
         }
         if let Some(address) = host_ip(config).map(|address| address.to_string()) {
-            let owner = self.owner_of(&address);
+            let owner = self.host_with_address(&address);
             request
                 .requirements
                 .bound
@@ -165,20 +165,20 @@ impl Router {
         config: &HostConfig,
     ) -> Result<bool, ClusterError> {
         let own = &self.identity.id;
-        for name in volumes(config) {
+        for name in named_volumes(config) {
             if self.has_volume(name).await? && self.volume_resolves_locally(name).await? {
                 return Ok(true);
             }
         }
         Ok(
             host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
-                || host_ip(config).is_some_and(|address| self.owner_of(&address.to_string()) == *own)
+                || host_ip(config).is_some_and(|address| self.host_with_address(&address.to_string()) == *own)
                 || request.pins.iter().any(|pin| pin.hosts.contains(own)),
         )
     }
 
     /// The host that advertises an address, or else this one.
-    fn owner_of(&self, address: &str) -> String {
+    fn host_with_address(&self, address: &str) -> String {
         let owner = self.hosts().into_iter().find(|host| host.address == address);
         owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone())
     }
@@ -190,7 +190,7 @@ impl Router {
         name: &str,
         is_bound_here: bool,
     ) -> Result<Option<String>, ClusterError> {
-        let exact = self.exact_network(&self.identity.id, name).await?;
+        let exact = self.disambiguate_network(&self.identity.id, name).await?;
         let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
         let holders = self
             .locate_object(&format!("/networks/{}", encode(&exact)), |one| id_in(one).is_some())
@@ -225,13 +225,13 @@ impl Router {
         if !is_user_network(network["Name"].as_str().unwrap_or(name)) {
             return Ok(None);
         }
-        let is_soft = host == self.identity.id && self.engines.on(&host).is_unused("network", &id).await?;
+        let is_soft = host == self.identity.id && self.engines.for_host(&host).is_unused("network", &id).await?;
         if !network.is_null() {
-            request.networks.insert(id.clone(), network_body(&network));
+            request.networks.insert(id.clone(), network_create_body(&network));
         }
         // A project's first container decides where the network goes, so prefer the host with the volumes
         // that later containers need.
-        let project = network["Labels"][COMPOSE_PROJECT].as_str().filter(|_| is_soft);
+        let project = network["Labels"][COMPOSE_PROJECT_LABEL].as_str().filter(|_| is_soft);
         let with_data = match project {
             Some(project) => self.host_of_project(project).await,
             None => None,

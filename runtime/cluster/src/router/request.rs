@@ -8,7 +8,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::{Value, json};
 
-use crate::agent::documents::{ports_of, resources};
+use crate::agent::documents::{fixed_host_ports, reserved_resources};
 use crate::error::ClusterError;
 
 /// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
@@ -66,10 +66,10 @@ pub(super) fn parse_create_request(
         ..Request::default()
     };
     request.requirements.reserved = Reserved {
-        ports: ports_of(&parsed.host_config.port_bindings)
+        ports: fixed_host_ports(&parsed.host_config.port_bindings)
             .map(|(_, port)| port)
             .collect(),
-        ..resources(&parsed.host_config)
+        ..reserved_resources(&parsed.host_config)
     };
     Ok(request)
 }
@@ -127,7 +127,7 @@ fn service_and_slot(labels: &BTreeMap<String, String>) -> (Option<String>, Optio
 }
 
 /// The sources of a request's mounts: volume names and host paths.
-fn sources(host: &HostConfig) -> impl Iterator<Item = &str> {
+fn mount_sources(host: &HostConfig) -> impl Iterator<Item = &str> {
     let binds = host
         .binds
         .iter()
@@ -138,13 +138,13 @@ fn sources(host: &HostConfig) -> impl Iterator<Item = &str> {
 }
 
 /// The volumes that a request names.
-pub(super) fn volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
-    sources(host).filter(|source| !source.starts_with('/'))
+pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
+    mount_sources(host).filter(|source| !source.starts_with('/'))
 }
 
 /// Describes the first host path or device that a request uses.
 pub(super) fn host_path(host: &HostConfig) -> Option<String> {
-    let path = sources(host)
+    let path = mount_sources(host)
         .find(|source| source.starts_with('/'))
         .map(|path| format!("path {path}"));
     let mut devices = host.devices.iter().flatten().map(|device| device.path_on_host.as_str());

@@ -14,10 +14,10 @@ use crate::state::view::View;
 use crate::transport::http::{encode, image_path};
 
 /// An ID prefix of this length is assumed to be unique and not a name.
-pub(super) const UNIQUE_DIGITS: usize = 12;
+pub(super) const UNIQUE_ID_PREFIX_LEN: usize = 12;
 
 pub(super) fn is_short_id(reference: &str) -> bool {
-    (1..UNIQUE_DIGITS).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
+    (1..UNIQUE_ID_PREFIX_LEN).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns a host's object IDs that only the store can supply. The flag says whether the host is unreachable.
@@ -25,7 +25,10 @@ type StoredIds = fn(&View, &str, bool) -> Vec<String>;
 
 /// A cluster container may exist on no engine while it moves.
 fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
-    let listed = view.listed_on(host).filter(|_| is_unreachable).map(|one| &one.id);
+    let listed = view
+        .containers_listed_on(host)
+        .filter(|_| is_unreachable)
+        .map(|one| &one.id);
     let placed = view.containers.iter().filter(|(_, one)| one.host() == Some(host));
     listed.chain(placed.map(|(id, _)| id)).cloned().collect()
 }
@@ -73,23 +76,24 @@ impl Router {
             )));
         }
         let is_complete = view.is_synced && unreachable.is_empty();
-        if !(ids.is_empty() || is_complete || self.had_lease() && self.store.has_majority_now().await) {
+        if !(ids.is_empty() || is_complete || self.has_held_lease_continuously() && self.store.has_majority_now().await)
+        {
             return Err(ClusterError::unavailable(format!(
                 "the cluster's store does not respond, and {reference} may mean something else on a silent host: use \
-                 {UNIQUE_DIGITS} digits of the id"
+                 {UNIQUE_ID_PREFIX_LEN} digits of the id"
             )));
         }
         Ok(ids.pop_first())
     }
 
     /// Expands an ID prefix that is not a container name to the full ID.
-    pub(super) async fn container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
+    pub(super) async fn expand_container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
         self.unique_id(short, &format!("/containers/{short}/json"), stored_containers)
             .await
     }
 
     /// Rewrites an image reference so that no engine can mistake it for an ID prefix.
-    pub(super) async fn exact_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
+    pub(super) async fn disambiguate_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
         if let Some(digits) = reference.strip_prefix("sha256:").filter(|digits| is_short_id(digits)) {
             let id = self
                 .unique_id(digits, &image_path(reference, "json"), stored_images)
@@ -112,12 +116,16 @@ impl Router {
     }
 
     /// Makes a network reference unambiguous. A network of that name on `host` takes precedence.
-    pub(super) async fn exact_network(self: &Arc<Self>, host: &str, reference: &str) -> Result<String, ClusterError> {
+    pub(super) async fn disambiguate_network(
+        self: &Arc<Self>,
+        host: &str,
+        reference: &str,
+    ) -> Result<String, ClusterError> {
         let is_named = |network: &Value| network["Name"] == reference;
         if !is_short_id(reference)
             || self
                 .engines
-                .on(host)
+                .for_host(host)
                 .network(reference)
                 .await?
                 .as_ref()

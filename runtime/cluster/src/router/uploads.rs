@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 
 use super::request_head::RequestHead;
 use super::{Route, Router};
-use crate::agent::documents::COMPOSE_PROJECT;
+use crate::agent::documents::COMPOSE_PROJECT_LABEL;
 use crate::error::ClusterError;
 use crate::state::commit::CommitOutcome;
 
@@ -21,7 +21,7 @@ const MAX_UPLOAD_BYTES: usize = 512 << 10;
 
 /// Remaining upload quota of a container; `None` unless it is a Compose container that has not been started.
 fn remaining_bytes(container: &Container) -> Option<usize> {
-    let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT].is_string();
+    let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT_LABEL].is_string();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());
     let used: usize = uploads.map(|upload| upload.archive.len() / 4 * 3).sum();
     (is_compose && container.run_state() == RunState::Created).then(|| MAX_UPLOAD_BYTES.saturating_sub(used))
@@ -46,7 +46,7 @@ impl Router {
                     query: head.query().to_owned(),
                     archive: STANDARD.encode(&archive),
                 };
-                let copied = self.engines.on(&host).upload(&id, head.query(), archive).await;
+                let copied = self.engines.for_host(&host).upload(&id, head.query(), archive).await;
                 return Ok(async {
                     copied?;
                     self.store_upload(&id, upload).await

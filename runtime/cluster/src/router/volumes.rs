@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use super::pins::{ObjectLocations, add_pin};
 use super::request_head::RequestHead;
 use super::{Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT, MAX_LISTED, is_anonymous, is_volume_reported, pick};
+use crate::agent::documents::{
+    COMPOSE_PROJECT_LABEL, MAX_INVENTORY_ITEMS, is_anonymous, is_volume_reported, pick_fields,
+};
 use crate::error::ClusterError;
 use crate::state::QUORUM_TIMEOUT;
 use crate::state::view::View;
@@ -25,13 +27,13 @@ use crate::transport::http::encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// Maximum number of remembered `volume create` names. The set is cleared when full.
-const MAX_REQUESTED: usize = 10_000;
+const MAX_REMEMBERED_VOLUME_NAMES: usize = 10_000;
 /// How long volume lookups skip a lost host that did not respond. Each attempt costs a second.
 const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
 /// How many volumes are looked up to find the host of a Compose project.
 const MAX_PROJECT_VOLUMES: usize = 32;
 
-fn path(name: &str) -> String {
+fn volume_inspect_path(name: &str) -> String {
     format!("/volumes/{}?berth-cluster=1", encode(name))
 }
 
@@ -48,7 +50,7 @@ enum VolumeLocation {
 
 impl Router {
     async fn locate_volume(self: &Arc<Self>, name: &str) -> Result<VolumeLocation, ClusterError> {
-        let path = path(name);
+        let path = volume_inspect_path(name);
         let own = self.engines.local().volume(name).await?;
         let is_placeholder = match &own {
             Some(volume) => self.is_placeholder(name, volume).await?,
@@ -89,14 +91,17 @@ impl Router {
             let is_truncated = view
                 .status
                 .get(host)
-                .is_some_and(|status| status.inventory.volumes.len() >= MAX_LISTED);
+                .is_some_and(|status| status.inventory.volumes.len() >= MAX_INVENTORY_ITEMS);
             (is_truncated || is_anonymous(name) || view.restored.contains_key(host)) && view.hosts.contains_key(host)
         };
         let is_selected = |host: &str| {
             host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !unreachable.contains_key(host)
         };
         let mut holders = ObjectLocations::new();
-        for (host, response) in self.query_hosts(&path(name), is_selected, CONNECT_TIMEOUT).await {
+        for (host, response) in self
+            .query_hosts(&volume_inspect_path(name), is_selected, CONNECT_TIMEOUT)
+            .await
+        {
             match response {
                 Ok(response) if response.status.is_success() => {
                     holders.push((host.id.clone(), response.json().unwrap_or_default()))
@@ -110,7 +115,7 @@ impl Router {
         match unknown.as_deref().map(|host| view.host_name(host)) {
             Some(host) if holders.is_empty() => Err(ClusterError::unavailable(format!(
                 "{host} may have a volume {name}: it is silent, and the store was restored, the volume is anonymous, or the host has \
-                 {MAX_LISTED} volumes or more. If that host is gone for good: berth hosts rm {host}"
+                 {MAX_INVENTORY_ITEMS} volumes or more. If that host is gone for good: berth hosts rm {host}"
             ))),
             _ => Ok(holders),
         }
@@ -123,7 +128,7 @@ impl Router {
         for (host, volume) in holders {
             let is_used = has_duplicates
                 && !volume.is_null()
-                && self.engines.on(&host).is_unused("volume", name).await == Ok(false);
+                && self.engines.for_host(&host).is_unused("volume", name).await == Ok(false);
             let created = OffsetDateTime::parse(volume["CreatedAt"].as_str().unwrap_or_default(), &Rfc3339);
             let is_empty = volume["BerthIsEmpty"] == true;
             ranked.push(((!is_used, is_empty, created.ok()), (host, volume)));
@@ -143,7 +148,7 @@ impl Router {
         for name in names.into_iter().take(MAX_PROJECT_VOLUMES) {
             if let Ok(VolumeLocation::Hosts(holders)) = self.locate_volume(name).await
                 && let Some((host, volume)) = holders.into_iter().next().filter(|(_, volume)| !volume.is_null())
-                && let owner = volume["Labels"][COMPOSE_PROJECT].as_str()
+                && let owner = volume["Labels"][COMPOSE_PROJECT_LABEL].as_str()
                 && owner.is_none_or(|owner| owner == project)
             {
                 // A volume without the project label was created manually, e.g. to restore a backup, and ranks last.
@@ -218,7 +223,7 @@ impl Router {
         };
         if let Some(name) = request["Name"].as_str() {
             let mut requested = self.requested_volumes.lock().unwrap_or_else(PoisonError::into_inner);
-            if requested.len() >= MAX_REQUESTED {
+            if requested.len() >= MAX_REMEMBERED_VOLUME_NAMES {
                 requested.clear();
             }
             requested.insert(name.to_owned());
@@ -248,7 +253,7 @@ impl Router {
     }
 
     /// Returns and clears whether `volume create` was called here for this name since a container last used it.
-    fn was_requested(&self, name: &str) -> bool {
+    fn take_volume_requested_flag(&self, name: &str) -> bool {
         self.requested_volumes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -261,7 +266,7 @@ impl Router {
         request: &mut Request,
         name: &str,
     ) -> Result<Option<String>, ClusterError> {
-        let (is_requested, mut warning) = (self.was_requested(name), None);
+        let (is_requested, mut warning) = (self.take_volume_requested_flag(name), None);
         let (hosts, template, is_soft) = match self.locate_volume(name).await? {
             VolumeLocation::Nowhere => (Vec::new(), None, true),
             VolumeLocation::Placeholder(volume) => (vec![self.identity.id.clone()], Some(volume), true),
@@ -294,7 +299,7 @@ impl Router {
             }
         };
         if let Some(volume) = template {
-            let mut body = pick(&volume, &["Name", "Driver", "Labels"]);
+            let mut body = pick_fields(&volume, &["Name", "Driver", "Labels"]);
             // Driver options may specify where the data is stored.
             body["DriverOpts"] = volume["Options"].clone();
             request.volumes.insert(name.to_owned(), body);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
-use berth_scheduler::keys::of as key;
+use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SdkError, SetOptions};
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
@@ -31,7 +31,7 @@ pub(crate) fn is_conflict(error: &SdkError) -> bool {
 }
 
 /// The error for a client whose write has an unknown outcome. A leader without a majority keeps the write in its log.
-pub(crate) fn unconfirmed() -> ClusterError {
+pub(crate) fn unconfirmed_write_error() -> ClusterError {
     ClusterError::unavailable(
         "the cluster's store has not confirmed the change, which may still take effect when a majority is back: berth hosts \
          shows which hosts are silent",
@@ -43,7 +43,7 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
     if error.is_store_refusal() {
         ClusterError::unavailable(format!("the cluster's store: {}", error.chain()))
     } else {
-        ClusterError::unavailable(format!("{} ({})", unconfirmed(), error.chain()))
+        ClusterError::unavailable(format!("{} ({})", unconfirmed_write_error(), error.chain()))
     }
 }
 

@@ -109,7 +109,7 @@ impl View {
         let status = self.status.get(&host.id);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let running = self
-            .remaining_on(&host.id)
+            .containers_remaining_on(&host.id)
             .filter(|container| container.state == "running");
         HostRow {
             host: host.clone(),
@@ -120,7 +120,7 @@ impl View {
                 .filter(|_| host.id != own || self.is_lost(own))
                 .map(|silent| silent.as_secs()),
             running: count(running.count()),
-            containers: count(self.remaining_on(&host.id).count()),
+            containers: count(self.containers_remaining_on(&host.id).count()),
             load: status.map_or(0.0, |status| status.load),
             memory_free: status.map_or(0, |status| status.memory_free),
             has_vote: None,
@@ -154,7 +154,7 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
 }
 
 /// The highest modified index among existing host and container records, from a quorum read.
-pub(super) async fn last_write(store: &EtcdClient) -> Result<u64, Failures> {
+pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failures> {
     let mut nodes = vec![list(store).await?.0];
     let mut last = 0;
     while let Some(node) = nodes.pop() {
@@ -260,7 +260,7 @@ pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<Vi
 
 #[cfg(test)]
 mod tests {
-    use berth_scheduler::keys::of as key;
+    use berth_scheduler::keys::document_key as key;
 
     use super::*;
 

@@ -37,12 +37,12 @@ pub(crate) struct CreateOptions<'a> {
 }
 
 impl Engines {
-    pub(crate) fn on<'a>(&'a self, host: &'a str) -> Engine<'a> {
+    pub(crate) fn for_host<'a>(&'a self, host: &'a str) -> Engine<'a> {
         Engine { engines: self, host }
     }
 
     pub(crate) fn local(&self) -> Engine<'_> {
-        self.on(&self.id)
+        self.for_host(&self.id)
     }
 }
 

@@ -46,13 +46,13 @@ pub(crate) struct EnginePool {
 type IdleConnections = HashMap<(String, String), SendRequest<Empty<Bytes>>>;
 
 impl EnginePool {
-    fn all(&self) -> MutexGuard<'_, IdleConnections> {
+    fn idle_connections(&self) -> MutexGuard<'_, IdleConnections> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Keeps a connection open to each live host while the cluster socket is in use.
-pub(crate) async fn keep_warm(engines: Arc<Engines>) {
+pub(crate) async fn keep_connections_warm(engines: Arc<Engines>) {
     loop {
         engines.pool.client_connected.notified().await;
         let until = Instant::now() + KEEP_WARM_DURATION;
@@ -186,7 +186,7 @@ impl Engines {
                 self.view.borrow().host_name(id)
             ))
         };
-        let mut pooled = key.as_ref().and_then(|key| self.pool.all().remove(key));
+        let mut pooled = key.as_ref().and_then(|key| self.pool.idle_connections().remove(key));
         loop {
             let is_new = pooled.is_none();
             let mut sender = match pooled.take() {
@@ -200,7 +200,7 @@ impl Engines {
                 .map_err(|elapsed| no_response(&elapsed))?
             {
                 Ok(response) => {
-                    let mut all = self.pool.all();
+                    let mut all = self.pool.idle_connections();
                     all.retain(|_, sender| !sender.is_closed());
                     all.extend(key.map(|key| (key, sender)));
                     return Ok(response);

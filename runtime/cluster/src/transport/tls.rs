@@ -334,7 +334,7 @@ struct PinnedCaVerifier {
 }
 
 impl PinnedCaVerifier {
-    fn servers(&self, roots: Vec<CertificateDer<'static>>) -> CaServerVerifier {
+    fn verifier_for_roots(&self, roots: Vec<CertificateDer<'static>>) -> CaServerVerifier {
         CaServerVerifier::new(Arc::new(TrustedCas::from_parsable(roots, Arc::clone(&self.provider))))
     }
 }
@@ -357,7 +357,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
             CaPin::Key(key) => (all.find(|one| public_key(one).as_ref() == Some(key)), now),
         };
         let roots = roots.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned();
-        self.servers(vec![roots])
+        self.verifier_for_roots(vec![roots])
             .verify_server_cert(cert, &[], name, ocsp, time)
     }
 
@@ -367,7 +367,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers(Vec::new())
+        self.verifier_for_roots(Vec::new())
             .verify_tls12_signature(message, cert, signature)
     }
 
@@ -377,11 +377,11 @@ impl ServerCertVerifier for PinnedCaVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.servers(Vec::new())
+        self.verifier_for_roots(Vec::new())
             .verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.servers(Vec::new()).supported_verify_schemes()
+        self.verifier_for_roots(Vec::new()).supported_verify_schemes()
     }
 }

@@ -4,7 +4,7 @@ use berth_engine::ExecHandle;
 use berth_wire::docker::{ExecInspect, ExecProcess};
 
 /// Builds the exec inspect response.
-pub(crate) fn exec(found: &ExecHandle) -> ExecInspect {
+pub(crate) fn exec_inspect(found: &ExecHandle) -> ExecInspect {
     let (exec, state) = (&found.exec, found.state.borrow());
     let args = exec.config.cmd.clone().unwrap_or_default().0;
     ExecInspect {

@@ -73,7 +73,7 @@ fn mount_point(mount: &UserMount, origin: MountOrigin<'_>, volumes: Volumes<'_>)
         MountSource::Volume(volume) => MountPoint {
             kind: "volume".to_owned(),
             name: volume.name.clone(),
-            source: volumes.data(&volume.name).to_string_lossy().into_owned(),
+            source: volumes.data_dir(&volume.name).to_string_lossy().into_owned(),
             driver: "local".to_owned(),
             // dockerd shows mode `z` for a requested volume without options.
             mode: match origin {

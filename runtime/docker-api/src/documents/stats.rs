@@ -24,12 +24,12 @@ pub(crate) fn from_samples(
             limit: usage.pids_limit.unwrap_or_default(),
         },
         blkio_stats: BlkioStats {
-            io_service_bytes_recursive: counts(&usage.io_bytes),
-            io_serviced_recursive: counts(&usage.io_operations),
+            io_service_bytes_recursive: blkio_entries(&usage.io_bytes),
+            io_serviced_recursive: blkio_entries(&usage.io_operations),
             ..BlkioStats::default()
         },
-        cpu_stats: cpu(sample, cpus),
-        precpu_stats: before.map_or_else(CpuStats::default, |before| cpu(before, cpus)),
+        cpu_stats: cpu_stats(sample, cpus),
+        precpu_stats: before.map_or_else(CpuStats::default, |before| cpu_stats(before, cpus)),
         memory_stats: MemoryStats {
             usage: memory.usage,
             max_usage: memory.max_usage.unwrap_or_default(),
@@ -53,7 +53,7 @@ pub(crate) fn empty(container: &Container) -> ContainerStats {
     }
 }
 
-fn cpu(sample: &Sample, cpus: u32) -> CpuStats {
+fn cpu_stats(sample: &Sample, cpus: u32) -> CpuStats {
     let cpu = &sample.usage.cpu;
     CpuStats {
         cpu_usage: CpuUsage {
@@ -72,7 +72,7 @@ fn cpu(sample: &Sample, cpus: u32) -> CpuStats {
     }
 }
 
-fn counts(counts: &[IoCount]) -> Option<Vec<BlkioEntry>> {
+fn blkio_entries(counts: &[IoCount]) -> Option<Vec<BlkioEntry>> {
     let entry = |count: &IoCount| BlkioEntry {
         major: count.major,
         minor: count.minor,

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use super::control::{self, ControlSocket, KEYS};
+use super::control::{self, ControlSocket, TLS_FILES_MESSAGE};
 use super::frame::{self, CHUNK_BYTES, Frame, FrameBuffer};
 use crate::config::TlsFiles;
 use crate::error::DaemonError;
@@ -71,11 +71,11 @@ async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<Stamp>) -> Resu
 
 async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()> {
     let (near, far) = control::stream_pair()?;
-    control.send(KEYS, &[far.as_fd()]).await?;
+    control.send(TLS_FILES_MESSAGE, &[far.as_fd()]).await?;
     drop(far);
     let mut stream = UnixStream::from_std(StdStream::from(near))?;
     let mut frames = FrameBuffer::default();
-    for part in material.parts() {
+    for part in material.file_contents() {
         for chunk in part.chunks(CHUNK_BYTES) {
             frames.data(chunk)?;
             frames.send(&mut stream).await?;
@@ -88,15 +88,18 @@ async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()>
 /// Receives the files from [`send_changes`] and builds a TLS server configuration.
 pub(super) async fn receive(descriptors: Vec<OwnedFd>, files: &TlsFiles) -> Result<ServerConfig, DaemonError> {
     let failed = DaemonError::Front;
-    let stream = control::stream(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
+    let stream = control::take_stream_socket(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
     let stream = UnixStream::from_std(StdStream::from(stream)).map_err(failed)?;
     let mut stream = BufReader::new(stream);
-    let parts = timeout(TRANSFER_TIMEOUT, parts(&mut stream, files.count())).await;
+    let parts = timeout(TRANSFER_TIMEOUT, read_tls_file_contents(&mut stream, files.count())).await;
     let parts = parts.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
-    Ok(server_config(&TlsMaterial::from_parts(parts.map_err(failed)?, files))?)
+    Ok(server_config(&TlsMaterial::from_file_contents(
+        parts.map_err(failed)?,
+        files,
+    ))?)
 }
 
-async fn parts<R: AsyncRead + Unpin>(reader: &mut R, count: usize) -> io::Result<Vec<Vec<u8>>> {
+async fn read_tls_file_contents<R: AsyncRead + Unpin>(reader: &mut R, count: usize) -> io::Result<Vec<Vec<u8>>> {
     let max_bytes = usize::try_from(MAX_FILE_BYTES).unwrap_or(usize::MAX);
     let mut parts = Vec::new();
     for _ in 0..count {

@@ -26,9 +26,9 @@ pub(super) const REQUEST: &[u8] = b"request";
 /// The front process has dropped its privileges and accepts connections.
 pub(super) const READY: &[u8] = b"ready";
 /// New TLS files. Carries a stream socket with their contents.
-pub(super) const KEYS: &[u8] = b"keys";
+pub(super) const TLS_FILES_MESSAGE: &[u8] = b"keys";
 /// The Unix socket was deleted. Carries a replacement listener.
-pub(super) const SOCKET: &[u8] = b"socket";
+pub(super) const NEW_LISTENER_MESSAGE: &[u8] = b"socket";
 /// The engine is shutting down.
 pub(super) const STOP: &[u8] = b"stop";
 
@@ -101,7 +101,7 @@ impl ControlSocket {
 }
 
 /// Returns a message's file descriptor if there is exactly one and it is a non-listening Unix stream socket.
-pub(super) fn stream(mut descriptors: Vec<OwnedFd>) -> Option<OwnedFd> {
+pub(super) fn take_stream_socket(mut descriptors: Vec<OwnedFd>) -> Option<OwnedFd> {
     let stream = descriptors.pop().filter(|_| descriptors.is_empty())?;
     let is_unix = sockopt::socket_domain(&stream) == Ok(AddressFamily::UNIX);
     let is_stream = sockopt::socket_type(&stream) == Ok(SocketType::STREAM);

@@ -67,7 +67,9 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         if message.is_empty() {
             return;
         }
-        let taken = (message == REQUEST).then(|| control::stream(descriptors)).flatten();
+        let taken = (message == REQUEST)
+            .then(|| control::take_stream_socket(descriptors))
+            .flatten();
         let permit = Arc::clone(&permits).try_acquire_owned();
         let (Some(stream), Ok(permit)) = (taken, permit) else {
             reject();
@@ -127,7 +129,7 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
             frames.send(&mut writer).await?;
         } else {
             tokio::select! {
-                sent = send(response, &mut writer) => sent?,
+                sent = send_response(response, &mut writer) => sent?,
                 end = disconnected.as_mut() => return end,
                 () = hangup.requested() => return Ok(()),
             }
@@ -183,7 +185,7 @@ async fn read_until_disconnect(
     }
 }
 
-async fn send(response: Response<AnyBody>, writer: &mut Stream) -> io::Result<()> {
+async fn send_response(response: Response<AnyBody>, writer: &mut Stream) -> io::Result<()> {
     let length = response.body().size_hint().exact();
     let mut frames = FrameBuffer::default();
     frames.head(&ForwardedResponse::new(&response, length))?;

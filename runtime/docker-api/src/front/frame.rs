@@ -194,7 +194,7 @@ impl ForwardedRequest {
             target: target.to_owned(),
             content_type: content_type.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
             upgrade: request.headers().contains_key(UPGRADE),
-            websocket: websocket::key(request.headers()).and_then(|key| Some(key.to_str().ok()?.to_owned())),
+            websocket: websocket::handshake_key(request.headers()).and_then(|key| Some(key.to_str().ok()?.to_owned())),
             length,
             credentials: text(REGISTRY_AUTH_HEADER),
             registries: text(REGISTRY_CONFIG_HEADER),

@@ -14,7 +14,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::control::{self, ControlSocket, KEYS, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, READY, SOCKET, STOP};
+use super::control::{
+    self, ControlSocket, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, NEW_LISTENER_MESSAGE, READY, STOP, TLS_FILES_MESSAGE,
+};
 use super::{Forwarder, VERSION, certificates};
 use crate::config::{FrontUser, TlsFiles};
 use crate::error::DaemonError;
@@ -63,7 +65,7 @@ struct Listeners {
 
 /// Runs the front process and exits. Call before spawning any thread; the caller sets up logging.
 pub fn run() -> ! {
-    let code = match prepare().and_then(serve) {
+    let code = match receive_listeners_and_drop_privileges().and_then(serve) {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!(error = chain(&error), "the front process failed");
@@ -73,7 +75,7 @@ pub fn run() -> ! {
     std::process::exit(code)
 }
 
-fn prepare() -> Result<Listeners, DaemonError> {
+fn receive_listeners_and_drop_privileges() -> Result<Listeners, DaemonError> {
     let failed = DaemonError::Front;
     berth_exec::close_inherited_fds().map_err(failed)?;
     let control = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
@@ -148,7 +150,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
 /// Receives the initial TLS certificates.
 async fn first_certificates(control: &ControlSocket, files: &TlsFiles) -> Result<Tls, DaemonError> {
     let (message, descriptors) = control.receive().await.map_err(DaemonError::Front)?;
-    if message != KEYS {
+    if message != TLS_FILES_MESSAGE {
         return Err(DaemonError::Front(io::Error::other("no certificates received")));
     }
     Ok(Tls::from_config(certificates::receive(descriptors, files).await?))
@@ -166,12 +168,12 @@ async fn handle_control_messages(
             Ok((message, _)) if message == STOP => {
                 stop.send_replace(true);
             }
-            Ok((message, descriptors)) if message == KEYS => {
+            Ok((message, descriptors)) if message == TLS_FILES_MESSAGE => {
                 if let Some((tls, files)) = &tls {
                     reload_certificates(tls, descriptors, files).await;
                 }
             }
-            Ok((message, descriptors)) if message == SOCKET => {
+            Ok((message, descriptors)) if message == NEW_LISTENER_MESSAGE => {
                 let sockets = descriptors.into_iter().map(StdUnixListener::from);
                 for listener in sockets.filter_map(|socket| UnixListener::from_std(socket).ok()) {
                     // The receiver is gone during shutdown.

@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::control::{self, ControlSocket, MAX_DESCRIPTORS, SOCKET, STOP};
+use super::control::{self, ControlSocket, MAX_DESCRIPTORS, NEW_LISTENER_MESSAGE, STOP};
 use super::process::Settings;
 use super::{FRONT_MODE, certificates, stderr};
 use crate::config::{FrontUser, TlsFiles};
@@ -146,7 +146,7 @@ impl FrontProcess {
 async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Receiver<UnixListener>) {
     while let Some(listener) = new_listeners.recv().await {
         let sent = match listener.into_std() {
-            Ok(listener) => control.send(SOCKET, &[listener.as_fd()]).await,
+            Ok(listener) => control.send(NEW_LISTENER_MESSAGE, &[listener.as_fd()]).await,
             Err(error) => Err(error),
         };
         if let Err(error) = sent {

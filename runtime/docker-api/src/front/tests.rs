@@ -10,7 +10,7 @@ use super::control::{self, ControlSocket};
 use super::frame::{self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer, MAX_HEAD_FRAME_BYTES};
 
 /// Encodes a frame without validation.
-fn raw(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
+fn raw_frame(kind: u8, length: u32, bytes: &[u8]) -> Vec<u8> {
     [&[kind], &length.to_le_bytes()[..], bytes].concat()
 }
 
@@ -27,27 +27,30 @@ async fn describe_frame(mut bytes: &[u8]) -> String {
 async fn oversized_and_unknown_frames_are_rejected() {
     let to_u32 = |length: usize| u32::try_from(length).expect("a length");
     for (bytes, wanted) in [
-        (raw(b'E', 0, b""), "end"),
-        (raw(b'H', 2, b"{}"), "head of 2"),
-        (raw(b'D', 3, b"abc"), "data of 3"),
+        (raw_frame(b'E', 0, b""), "end"),
+        (raw_frame(b'H', 2, b"{}"), "head of 2"),
+        (raw_frame(b'D', 3, b"abc"), "data of 3"),
         (
-            raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES), &vec![0; MAX_HEAD_FRAME_BYTES]),
+            raw_frame(b'H', to_u32(MAX_HEAD_FRAME_BYTES), &vec![0; MAX_HEAD_FRAME_BYTES]),
             "head of 262144",
         ),
-        (raw(b'D', to_u32(CHUNK_BYTES), &vec![0; CHUNK_BYTES]), "data of 65536"),
         (
-            raw(b'H', to_u32(MAX_HEAD_FRAME_BYTES + 1), b"abc"),
+            raw_frame(b'D', to_u32(CHUNK_BYTES), &vec![0; CHUNK_BYTES]),
+            "data of 65536",
+        ),
+        (
+            raw_frame(b'H', to_u32(MAX_HEAD_FRAME_BYTES + 1), b"abc"),
             "malformed message: frame too large",
         ),
         (
-            raw(b'D', to_u32(CHUNK_BYTES + 1), b"abc"),
+            raw_frame(b'D', to_u32(CHUNK_BYTES + 1), b"abc"),
             "malformed message: frame too large",
         ),
-        (raw(b'H', u32::MAX, b""), "malformed message: frame too large"),
-        (raw(b'E', 1, b"x"), "malformed message: unknown kind"),
-        (raw(b'D', 0, b""), "malformed message: unknown kind"),
-        (raw(b'G', 3, b"GET"), "malformed message: unknown kind"),
-        (raw(b'D', 9, b"short"), "early eof"),
+        (raw_frame(b'H', u32::MAX, b""), "malformed message: frame too large"),
+        (raw_frame(b'E', 1, b"x"), "malformed message: unknown kind"),
+        (raw_frame(b'D', 0, b""), "malformed message: unknown kind"),
+        (raw_frame(b'G', 3, b"GET"), "malformed message: unknown kind"),
+        (raw_frame(b'D', 9, b"short"), "early eof"),
         (b"HE".to_vec(), "early eof"),
         (vec![], "early eof"),
     ] {
@@ -155,9 +158,9 @@ fn only_a_connected_stream_is_a_request() {
             ],
         ),
     ] {
-        assert!(control::stream(descriptors).is_none(), "{name}");
+        assert!(control::take_stream_socket(descriptors).is_none(), "{name}");
     }
-    let mut stream = UnixStream::from(control::stream(vec![far.into()]).expect("a stream"));
+    let mut stream = UnixStream::from(control::take_stream_socket(vec![far.into()]).expect("a stream"));
     (&near).write_all(b"x").expect("sent");
     stream.read_exact(&mut [0]).expect("received");
 }

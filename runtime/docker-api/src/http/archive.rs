@@ -45,7 +45,9 @@ pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangu
     let header = stat_header(&files, path).await?;
     let path = path.to_owned();
     let idle_timeout = files.stall_policy(&api.transfers);
-    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| files.pack(&path, writer));
+    let mut response = archive_response((permit, idle_timeout), hangup, move |writer| {
+        files.write_tar(&path, writer)
+    });
     response.headers_mut().insert(PATH_STAT_HEADER, header);
     Ok(response)
 }
@@ -96,7 +98,7 @@ pub(crate) async fn changes(api: &Arc<Api>, id: &str) -> ApiResult {
 }
 
 async fn files_and_path<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {
-    let path = params.text("path");
+    let path = params.get_or_empty("path");
     if path.is_empty() || path.contains('\0') {
         return Err(Failure::BadParameter {
             name: "path",

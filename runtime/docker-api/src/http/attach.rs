@@ -29,7 +29,7 @@ pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut reques
     } else {
         Framing::Framed
     };
-    let session = open(api, &found, params, framing).await?;
+    let session = open_attach_session(api, &found, params, framing).await?;
     api.engine.containers().emit_attached(&found.container);
     let on_upgrade = upgrade.then(|| Upgrade::from_request(&mut request));
     Ok(respond(session, on_upgrade, permit))
@@ -47,7 +47,7 @@ pub(super) fn respond(session: Session, on_upgrade: Option<Upgrade>, permit: Own
         return with_raw_stream_type(Response::new(session.into_body(permit)));
     };
     tokio::spawn(async move {
-        let socket = on_upgrade.send_buffer();
+        let socket = on_upgrade.client_socket();
         match on_upgrade.connection().await {
             // A client disconnect is not an error.
             Ok(connection) => drop(session.run(connection, &socket).await),
@@ -78,7 +78,7 @@ fn with_raw_stream_type(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-pub(super) async fn open(
+pub(super) async fn open_attach_session(
     api: &Arc<Api>,
     found: &ContainerSnapshot,
     params: &Params,
@@ -88,7 +88,7 @@ pub(super) async fn open(
     let container = &found.container;
     let (stdout, stderr) = (params.flag("stdout"), params.flag("stderr"));
     let stdin = params.flag("stdin") && container.config.open_stdin;
-    let keys = params.text("detachKeys");
+    let keys = params.get_or_empty("detachKeys");
     let detach = container.config.tty.then(|| DetachKeys::parse(keys));
     let detach = detach.transpose()?;
     let containers = api.engine.containers();
@@ -103,7 +103,7 @@ pub(super) async fn open(
         // Start waiting before attaching, because the container may exit quickly.
         let run = containers.wait(&container.id, Condition::RunOver).await?;
         let (output, process) = containers.attach(&container.id, attach).await?.into_split();
-        ended = Some(run.finished().map(drop).boxed().shared());
+        ended = Some(run.wait_for_exit_code().map(drop).boxed().shared());
         live = Some(output);
         input = Some(Input {
             process,

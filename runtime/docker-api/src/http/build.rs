@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::create::check_platform;
 use super::params::Params;
 use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, stream_message, stream_progress};
-use super::registry::pull_lines;
+use super::registry::pull_progress_messages;
 use super::{Api, ApiResult, buildkit, transfer};
 use crate::error::Failure;
 
@@ -26,7 +26,7 @@ pub(crate) const REGISTRY_CONFIG_HEADER: &str = "x-registry-config";
 pub(crate) const SECRETS_HEADER: &str = "x-berth-secrets";
 
 pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    check_platform(params.text("platform"))?;
+    check_platform(params.get_or_empty("platform"))?;
     if params.flag("squash") {
         return Err(Failure::Unsupported("squashing the layers of a build"));
     }
@@ -34,10 +34,10 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body
         image_source: super::hosts::image_source(api, params),
         ..parse_build_request(params, request.headers())?
     };
-    if params.text("version") == buildkit::VERSION {
+    if params.get_or_empty("version") == buildkit::BUILDKIT_BUILDER_VERSION {
         return buildkit::build(api, params, build).await;
     }
-    if !params.text("remote").is_empty() {
+    if !params.get_or_empty("remote").is_empty() {
         return Err(Failure::Unsupported("a remote build context"));
     }
     let is_quiet = params.flag("q");
@@ -56,7 +56,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
             .unwrap_or_default()
     };
     let secrets = header(SECRETS_HEADER);
-    let dockerfile = params.text("dockerfile");
+    let dockerfile = params.get_or_empty("dockerfile");
     Ok(BuildRequest {
         image_source: None,
         dockerfile: if dockerfile.is_empty() {
@@ -69,7 +69,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
         names: params.all("t").into_iter().filter(|name| !name.is_empty()).collect(),
         arguments: json_param(params, "buildargs")?,
         labels: json_param(params, "labels")?,
-        target: params.text("target").to_owned(),
+        target: params.get_or_empty("target").to_owned(),
         no_cache: params.flag("nocache"),
         pull: params.flag("pull"),
         host_config: host_config(params)?,
@@ -86,7 +86,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
 
 /// Parses a JSON query parameter. A missing one yields the default.
 fn json_param<T: DeserializeOwned + Default>(params: &Params, name: &'static str) -> Result<T, Failure> {
-    match params.text(name) {
+    match params.get_or_empty(name) {
         "" | "null" => Ok(T::default()),
         text => serde_json::from_str(text).map_err(|_| Failure::BadParameter {
             name,
@@ -96,7 +96,7 @@ fn json_param<T: DeserializeOwned + Default>(params: &Params, name: &'static str
 }
 
 fn int_param(params: &Params, name: &'static str) -> Result<i64, Failure> {
-    match params.text(name) {
+    match params.get_or_empty(name) {
         "" => Ok(0),
         text => text.parse().map_err(|_| Failure::BadParameter {
             name,
@@ -114,7 +114,7 @@ fn host_config(params: &Params) -> Result<HostConfig, Failure> {
         .filter(|host| !host.is_empty())
         .map(ToOwned::to_owned)
         .collect();
-    let mode = params.text("networkmode");
+    let mode = params.get_or_empty("networkmode");
     Ok(HostConfig {
         network_mode: if mode == "default" { "" } else { mode }.to_owned(),
         memory: int_param(params, "memory")?,
@@ -122,9 +122,9 @@ fn host_config(params: &Params) -> Result<HostConfig, Failure> {
         cpu_shares: int_param(params, "cpushares")?,
         cpu_period: int_param(params, "cpuperiod")?,
         cpu_quota: int_param(params, "cpuquota")?,
-        cpuset_cpus: params.text("cpusetcpus").to_owned(),
-        cpuset_mems: params.text("cpusetmems").to_owned(),
-        cgroup_parent: params.text("cgroupparent").to_owned(),
+        cpuset_cpus: params.get_or_empty("cpusetcpus").to_owned(),
+        cpuset_mems: params.get_or_empty("cpusetmems").to_owned(),
+        cgroup_parent: params.get_or_empty("cgroupparent").to_owned(),
         shm_size: int_param(params, "shmsize")?,
         ulimits: json_param::<Option<Vec<Ulimit>>>(params, "ulimits")?,
         extra_hosts: Some(hosts).filter(|hosts| !hosts.is_empty()),
@@ -157,7 +157,7 @@ fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> 
             short_digest(&id)
         ))],
         BuildEvent::StepImage(id) => vec![stream_message(format!(" ---> {}\n", short_digest(&id)))],
-        BuildEvent::Pull(event) => pull_lines(event),
+        BuildEvent::Pull(event) => pull_progress_messages(event),
         BuildEvent::Note(text) => vec![stream_message(format!("{text}\n"))],
         BuildEvent::Built(id) => vec![
             ProgressMessage {
@@ -168,7 +168,7 @@ fn progress_messages(event: BuildEvent, is_quiet: bool) -> Vec<ProgressMessage> 
         ],
         BuildEvent::Tagged(name) => vec![stream_message(format!(
             "Successfully tagged {}\n",
-            berth_engine::with_tag(&name)
+            berth_engine::normalize_with_tag(&name)
         ))],
     }
 }

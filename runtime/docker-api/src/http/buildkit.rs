@@ -22,24 +22,24 @@ use super::{Api, ApiResult};
 use crate::error::Failure;
 
 /// Value of the `version` parameter of `/build` that selects BuildKit.
-pub(super) const VERSION: &str = "2";
+pub(super) const BUILDKIT_BUILDER_VERSION: &str = "2";
 
 /// Value of the `remote` parameter when the context comes from the client's session.
-pub(super) const REMOTE: &str = "client-session";
+pub(super) const CLIENT_SESSION_REMOTE: &str = "client-session";
 
 /// Builds for a client without buildx.
 pub(super) async fn build(api: &Arc<Api>, params: &Params, request: BuildRequest) -> ApiResult {
-    if params.text("remote") != REMOTE {
+    if params.get_or_empty("remote") != CLIENT_SESSION_REMOTE {
         return Err(Failure::Unsupported(
             "an archive for BuildKit without buildx (DOCKER_BUILDKIT=0 sends it)",
         ));
     }
-    if !["", "null", "[]"].contains(&params.text("outputs")) {
+    if !["", "null", "[]"].contains(&params.get_or_empty("outputs")) {
         return Err(Failure::Unsupported("--output without buildx"));
     }
     let is_quiet = params.flag("q");
     let (sender, updates) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-    let (buildkit, session) = (api.buildkit.clone(), params.text("session").to_owned());
+    let (buildkit, session) = (api.buildkit.clone(), params.get_or_empty("session").to_owned());
     let work = async move {
         buildkit.build(&session, request, sender).await;
         Ok(())

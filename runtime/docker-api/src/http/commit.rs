@@ -20,28 +20,32 @@ pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Bod
         serde_json::from_slice(&bytes)?
     };
     let commit = Commit {
-        name: reference(params.text("repo"), params.text("tag")),
+        name: reference(params.get_or_empty("repo"), params.get_or_empty("tag")),
         config,
-        changes: params.all("changes").iter().flat_map(|text| lines(text)).collect(),
+        changes: params
+            .all("changes")
+            .iter()
+            .flat_map(|text| split_instructions(text))
+            .collect(),
         comment: comment(params).to_owned(),
-        author: params.text("author").to_owned(),
+        author: params.get_or_empty("author").to_owned(),
         pauses: params.get("pause").is_none() || params.flag("pause"),
     };
-    let container = params.text("container");
+    let container = params.get_or_empty("container");
     let id = api.engine.containers().commit(container, commit).await?;
     json(StatusCode::CREATED, &IdResponse { id })
 }
 
 /// Clients may put several Dockerfile instructions in one parameter, one per line.
-fn lines(text: &str) -> Vec<String> {
+fn split_instructions(text: &str) -> Vec<String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(ToOwned::to_owned).collect()
 }
 
 /// Old clients send the comment as parameter `m`.
 fn comment(params: &Params) -> &str {
-    match params.text("comment") {
-        "" => params.text("m"),
+    match params.get_or_empty("comment") {
+        "" => params.get_or_empty("m"),
         comment => comment,
     }
 }
@@ -52,6 +56,6 @@ mod tests {
 
     #[test]
     fn several_instructions_in_one_parameter() {
-        assert_eq!(lines("CMD a\n\n ENV B=c"), ["CMD a", "ENV B=c"]);
+        assert_eq!(split_instructions("CMD a\n\n ENV B=c"), ["CMD a", "ENV B=c"]);
     }
 }

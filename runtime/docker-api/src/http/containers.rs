@@ -43,13 +43,17 @@ const STATES: [&str; 7] = [
 ];
 
 /// Valid values of the `health` filter.
-const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
+const HEALTH_STATES: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
-    check_values(&filters)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
+    validate_filter_values(&filters)?;
     let all = api.engine.containers().list().await?;
-    let limit = params.text("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
+    let limit = params
+        .get_or_empty("limit")
+        .parse::<usize>()
+        .ok()
+        .filter(|limit| *limit > 0);
     let everything = params.flag("all") || limit.is_some() || has_status_filter(&filters);
     let images = api.engine.images().names().await?;
     let span = ListRange::new(&all, &filters, params)?;
@@ -102,7 +106,7 @@ fn has_status_filter(filters: &Filters) -> bool {
     filters.values("status").is_some()
 }
 
-fn check_values(filters: &Filters) -> Result<(), FilterError> {
+fn validate_filter_values(filters: &Filters) -> Result<(), FilterError> {
     let refuse = |key: &str, value: &String| Err(FilterError::Value(key.to_owned(), value.clone()));
     for value in filters.values("status").into_iter().flatten() {
         if !STATES.contains(&value.as_str()) {
@@ -115,7 +119,7 @@ fn check_values(filters: &Filters) -> Result<(), FilterError> {
         }
     }
     for value in filters.values("health").into_iter().flatten() {
-        if !HEALTH.contains(&value.as_str()) {
+        if !HEALTH_STATES.contains(&value.as_str()) {
             return Err(FilterError::Health(value.clone()));
         }
     }
@@ -202,7 +206,7 @@ fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames
     let has_port = |wanted: &String, published: bool| {
         parse_port_range(wanted).is_ok_and(|(span, protocol)| {
             container.ports().iter().any(|found| {
-                let mut bindings = container.published(found.0, &found.1).into_iter();
+                let mut bindings = container.port_mappings(found.0, &found.1).into_iter();
                 found.1 == protocol
                     && if published {
                         bindings.any(|binding| span.contains(&binding.host_port))
@@ -212,7 +216,7 @@ fn matches_filters(filters: &Filters, container: &Container, images: &ImageNames
             })
         })
     };
-    filters.labels(&config.labels)
+    filters.matches_labels(&config.labels)
         && filters.any("name", |pattern| name_matches(pattern, &container.name))
         && filters.any("id", |prefix| container.id.starts_with(prefix.as_str()))
         && filters.any("status", |status| status == container.state_name())
@@ -257,7 +261,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
     let found = containers.find(id).await?;
     let container = &found.container;
     let mut document = documents::inspect(container, containers.paths(container));
-    document.app_armor_profile = containers.profile(container);
+    document.app_armor_profile = containers.apparmor_profile(container);
     if params.flag("size") {
         let rw_size = containers.writable_layer_sizes(vec![container.id.clone()]).await?;
         let rw_size = rw_size.first().copied().unwrap_or_default();

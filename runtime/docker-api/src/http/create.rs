@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Identity, is_host_platform};
+use berth_engine::{AssignedIds, is_host_platform};
 use berth_wire::docker::{ContainerConfig, CreateRequest, CreateResponse};
 use http::{Request, StatusCode};
 
@@ -12,7 +12,7 @@ use super::{Api, ApiResult, body, json, quirks};
 use crate::error::Failure;
 
 pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    check_platform(params.text("platform"))?;
+    check_platform(params.get_or_empty("platform"))?;
     let request: CreateRequest = serde_json::from_value(quirks::migrate_legacy_fields(body::json(request).await?))?;
     if request.config == ContainerConfig::default() {
         return Err(Failure::EmptyConfig);
@@ -21,11 +21,11 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
         .get("name")
         .filter(|name| !name.is_empty())
         .map(ToOwned::to_owned);
-    let identity = Identity {
+    let identity = AssignedIds {
         id: assigned_id(params)?,
         image: params.get("berth-image").map(ToOwned::to_owned),
     };
-    let created = api.engine.containers().create_as(identity, name, request).await?;
+    let created = api.engine.containers().create_with_id(identity, name, request).await?;
     json(
         StatusCode::CREATED,
         &CreateResponse {

@@ -55,7 +55,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
 
 /// All volumes, with their sizes and reference counts.
 async fn volume_usage(api: &Arc<Api>) -> Result<Vec<DiskVolume>, Failure> {
-    let used = api.engine.volumes().used().await?;
+    let used = api.engine.volumes().containers_by_volume().await?;
     let known = api.engine.volumes().sizes().await?;
     let row = |(volume, size): (Volume, u64)| {
         let document = volumes::volume_resource(api, &volume);

@@ -17,7 +17,7 @@ pub(crate) fn response(failure: &Failure) -> Response<Body> {
         tracing::warn!(%status, error = %failure, "request failed");
     }
     if let Failure::TooOld(_) = failure {
-        return plain(status, failure.to_string());
+        return plain_text_response(status, failure.to_string());
     }
     let body = serde_json::to_vec(&ErrorBody {
         message: explained(failure.to_string()),
@@ -31,7 +31,7 @@ pub(crate) fn response(failure: &Failure) -> Response<Body> {
     response
 }
 
-fn plain(status: StatusCode, text: String) -> Response<Body> {
+fn plain_text_response(status: StatusCode, text: String) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     response.headers_mut().insert(

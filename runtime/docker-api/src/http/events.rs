@@ -38,13 +38,13 @@ const LINE_QUEUE_CAPACITY: usize = 64;
 type LineSender = mpsc::Sender<io::Result<Bytes>>;
 
 pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &FILTERS)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &FILTERS)?;
     let since = time_bound(params, "since")?;
     let until = time_bound(params, "until")?;
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(Failure::SinceAfterUntil {
-            since: params.text("since").to_owned(),
-            until: params.text("until").to_owned(),
+            since: params.get_or_empty("since").to_owned(),
+            until: params.get_or_empty("until").to_owned(),
         });
     }
     let wanted = move |event: &EventMessage| {
@@ -70,7 +70,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
 
 /// Parses `since` or `until`. Unlike for logs, 0 is a real timestamp.
 fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
-    match params.text(name) {
+    match params.get_or_empty(name) {
         "0" => Ok(Some(0)),
         _ => timestamp_param(params, name),
     }
@@ -152,14 +152,14 @@ fn matches_filters(filters: &Filters, event: &EventMessage) -> bool {
         && filters.any("plugin", |value| object("plugin", value))
         && filters.any("daemon", |value| object("daemon", value))
         && filters.any("scope", |scope| *scope == event.scope)
-        && filters.labels(attributes)
+        && filters.matches_labels(attributes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check(filters: &str) -> bool {
+    fn sample_event_matches(filters: &str) -> bool {
         let event: EventMessage = serde_json::from_str(
             r#"{"Type":"container","Action":"die","Actor":{"ID":"abc","Attributes":{"name":"web","image":"app","k":"v"}},
             "scope":"local","time":1,"timeNano":1}"#,
@@ -177,14 +177,14 @@ mod tests {
             r#"{"container":["ab"],"label":["k=v"]}"#,
             r#"{"image":["app"]}"#,
         ] {
-            assert!(check(filters), "{filters}");
+            assert!(sample_event_matches(filters), "{filters}");
         }
         for filters in [
             r#"{"event":["di"]}"#,
             r#"{"container":["other"]}"#,
             r#"{"label":["k=w"]}"#,
         ] {
-            assert!(!check(filters), "{filters}");
+            assert!(!sample_event_matches(filters), "{filters}");
         }
     }
 

@@ -10,7 +10,7 @@ use http::{Request, StatusCode, header};
 
 use super::attach::{acquire_attach_permit, respond, upgrade_response};
 use super::params::Params;
-use super::resize::size;
+use super::resize::parse_terminal_size;
 use super::session::{Framing, Input, Output, Session};
 use super::upgrade::Upgrade;
 use super::{Api, ApiResult, body, empty, json};
@@ -41,7 +41,7 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     let output = Output::new(api, &pending.handle().exec.container_id, framing);
     if let (Some(on_upgrade), false) = (on_upgrade, detach) {
         tokio::spawn(async move {
-            let socket = on_upgrade.send_buffer();
+            let socket = on_upgrade.client_socket();
             // Send the response headers before starting the process: docker-py reads ahead and loses output
             // that arrives with them.
             let connection = on_upgrade.connection().await;
@@ -97,11 +97,11 @@ async fn launch(pending: ClaimedExec, live: Option<Attached>, mut output: Output
 
 pub(crate) async fn inspect(api: &Arc<Api>, id: &str) -> ApiResult {
     let found = api.engine.execs().find(id).await?;
-    json(StatusCode::OK, &documents::exec(&found))
+    json(StatusCode::OK, &documents::exec_inspect(&found))
 }
 
 pub(crate) async fn resize(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (rows, columns) = size(params)?;
+    let (rows, columns) = parse_terminal_size(params)?;
     api.engine.execs().resize(id, rows, columns).await?;
     Ok(empty(StatusCode::OK))
 }

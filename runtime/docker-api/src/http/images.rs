@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Image, Import, RemoveImageOptions, RemovedImageItem, clock, parse_platform, with_tag};
+use berth_engine::{Image, Import, RemoveImageOptions, RemovedImageItem, clock, normalize_with_tag, parse_platform};
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, ProgressMessage, RootFs,
 };
@@ -21,15 +21,15 @@ use crate::filters::{Filters, glob_matches};
 const LIST_FILTERS: [&str; 6] = ["before", "dangling", "label", "reference", "since", "until"];
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
     filters.check_flag("dangling")?;
     let pattern = params.get("filter").filter(|pattern| !pattern.is_empty());
     let mut images = api.engine.images().list().await?;
-    images.sort_by_key(|image| std::cmp::Reverse(created(image)));
+    images.sort_by_key(|image| std::cmp::Reverse(creation_time(image)));
     let limit = |key: &str| match filters.values(key).and_then(|values| values.iter().next()) {
         Some(reference) => match images.iter().find(|image| matches_reference(image, reference)) {
-            Some(image) => Ok(Some(created(image))),
-            None => Err(Failure::NoSuchImage(with_tag(reference))),
+            Some(image) => Ok(Some(creation_time(image))),
+            None => Err(Failure::NoSuchImage(normalize_with_tag(reference))),
         },
         None => Ok(None),
     };
@@ -42,9 +42,9 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let rows: Vec<ImageSummary> = images
         .iter()
         .filter(|image| params.flag("all") || !is_intermediate(image))
-        .filter(|image| since.is_none_or(|since| created(image) > since))
-        .filter(|image| before.is_none_or(|before| created(image) < before))
-        .filter(|image| until.is_none_or(|until| created(image) < until))
+        .filter(|image| since.is_none_or(|since| creation_time(image) > since))
+        .filter(|image| before.is_none_or(|before| creation_time(image) < before))
+        .filter(|image| until.is_none_or(|until| creation_time(image) < until))
         .filter(|image| {
             // An image with only a digest reference matches both `dangling=true` and `dangling=false`.
             filters.any("dangling", |dangling| match dangling.as_str() {
@@ -52,7 +52,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
                 _ => !is_dangling(image),
             })
         })
-        .filter(|image| filters.labels(&image.config.labels))
+        .filter(|image| filters.matches_labels(&image.config.labels))
         .filter_map(|image| {
             let wanted = |name: &&String| {
                 filters.any("reference", |pattern| name_matches(pattern, name))
@@ -103,7 +103,7 @@ fn matches_reference(image: &Image, reference: &str) -> bool {
         || (!wanted.is_empty() && hex.starts_with(wanted))
 }
 
-fn created(image: &Image) -> i64 {
+fn creation_time(image: &Image) -> i64 {
     clock::parse_rfc3339(&image.created).unwrap_or_default()
 }
 
@@ -123,7 +123,7 @@ pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -
         parent_id: String::new(),
         repo_tags: tags,
         repo_digests: digests,
-        created: created(image).div_euclid(clock::NANOS_PER_SECOND),
+        created: creation_time(image).div_euclid(clock::NANOS_PER_SECOND),
         size: size(image),
         virtual_size: size(image),
         shared_size: -1,
@@ -195,7 +195,7 @@ pub(crate) async fn history(api: &Arc<Api>, reference: &str) -> ApiResult {
 }
 
 pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    match (params.text("fromSrc"), params.text("fromImage")) {
+    match (params.get_or_empty("fromSrc"), params.get_or_empty("fromImage")) {
         ("-", _) => import(api, params, request).await,
         ("", "") => Err(Failure::BadParameter {
             name: "fromImage",
@@ -208,13 +208,13 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
 
 /// Parses the options of an image import from `source`.
 fn import_options(params: &Params, source: &str) -> Result<Import, Failure> {
-    let text = params.text("platform");
+    let text = params.get_or_empty("platform");
     // Only Linux images are accepted, for any CPU architecture.
     let platform = parse_platform(text).filter(|platform| platform.os == "linux");
     Ok(Import {
-        name: reference(params.text("repo"), params.text("tag")),
+        name: reference(params.get_or_empty("repo"), params.get_or_empty("tag")),
         changes: params.all("changes"),
-        message: match params.text("message") {
+        message: match params.get_or_empty("message") {
             "" => format!("Imported from {source}"),
             message => message.to_owned(),
         },
@@ -269,7 +269,7 @@ pub(super) fn reference(repository: &str, tag: &str) -> Option<String> {
 }
 
 pub(crate) async fn tag(api: &Arc<Api>, source: &str, params: &Params) -> ApiResult {
-    let Some(target) = reference(params.text("repo"), params.text("tag")) else {
+    let Some(target) = reference(params.get_or_empty("repo"), params.get_or_empty("tag")) else {
         return Err(Failure::BadParameter {
             name: "repo",
             value: String::new(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Change, Grace};
+use berth_engine::{Grace, LifecycleOperation};
 use berth_wire::docker::CreateRequest;
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
@@ -13,7 +13,7 @@ use super::{Api, ApiResult, body, empty, quirks};
 use crate::error::Failure;
 
 /// API minor version from which a start request may not have a body.
-const START_WITHOUT_BODY: u32 = 24;
+const START_BODY_REJECTED_SINCE_MINOR: u32 = 24;
 
 /// Like dockerd, treat a body up to this size as empty. Many clients send `{}`.
 const MAX_EMPTY_BODY_BYTES: usize = 7;
@@ -21,18 +21,18 @@ const MAX_EMPTY_BODY_BYTES: usize = 7;
 pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
     let body = body::bytes(request).await?;
     if body.len() > MAX_EMPTY_BODY_BYTES {
-        if minor >= START_WITHOUT_BODY {
+        if minor >= START_BODY_REJECTED_SINCE_MINOR {
             return Err(Failure::StartWithBody);
         }
         if let Value::Object(host) = serde_json::from_slice(&body)? {
-            configure(api, id, host).await?;
+            apply_legacy_host_config(api, id, host).await?;
         }
     }
     Ok(change_response(api.engine.containers().start(id).await?))
 }
 
 /// Merges the non-empty `HostConfig` fields of a legacy start request into the stored configuration.
-async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result<(), Failure> {
+async fn apply_legacy_host_config(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result<(), Failure> {
     let containers = api.engine.containers();
     let container = containers.find(id).await?.container;
     let overrides = quirks::non_empty_fields(host);
@@ -52,19 +52,19 @@ async fn configure(api: &Arc<Api>, id: &str, host: Map<String, Value>) -> Result
 }
 
 pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (signal, grace) = (signal(params)?, stop_timeout(params)?);
-    change(api, id, Change::Stop { signal, grace }).await
+    let (signal, grace) = (parse_signal_param(params)?, stop_timeout(params)?);
+    change_container_state(api, id, LifecycleOperation::Stop { signal, grace }).await
 }
 
 pub(crate) async fn restart(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (signal, grace) = (signal(params)?, stop_timeout(params)?);
-    change(api, id, Change::Restart { signal, grace }).await
+    let (signal, grace) = (parse_signal_param(params)?, stop_timeout(params)?);
+    change_container_state(api, id, LifecycleOperation::Restart { signal, grace }).await
 }
 
 pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     const SIGKILL: i32 = 9;
-    let text = params.text("signal");
-    let signal = match signal(params) {
+    let text = params.get_or_empty("signal");
+    let signal = match parse_signal_param(params) {
         Ok(signal) => signal.unwrap_or(SIGKILL),
         // An unsupported signal number gets a different error than an unknown signal name.
         Err(Failure::BadSignal(_)) if text.parse::<i32>().is_ok_and(|number| number != 0) => {
@@ -80,7 +80,7 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
 }
 
 pub(crate) async fn rename(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    api.engine.containers().rename(id, params.text("name")).await?;
+    api.engine.containers().rename(id, params.get_or_empty("name")).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
@@ -90,18 +90,18 @@ pub(crate) async fn remove(api: &Arc<Api>, id: &str, params: &Params) -> ApiResu
         return Err(Failure::Unsupported("removing a link"));
     }
     let (force, volumes) = (params.flag("force"), params.flag("v"));
-    change(api, id, Change::Remove { force, volumes }).await
+    change_container_state(api, id, LifecycleOperation::Remove { force, volumes }).await
 }
 
 pub(crate) async fn pause(api: &Arc<Api>, id: &str) -> ApiResult {
-    change(api, id, Change::Pause).await
+    change_container_state(api, id, LifecycleOperation::Pause).await
 }
 
 pub(crate) async fn unpause(api: &Arc<Api>, id: &str) -> ApiResult {
-    change(api, id, Change::Unpause).await
+    change_container_state(api, id, LifecycleOperation::Unpause).await
 }
 
-async fn change(api: &Arc<Api>, id: &str, change: Change) -> ApiResult {
+async fn change_container_state(api: &Arc<Api>, id: &str, change: LifecycleOperation) -> ApiResult {
     Ok(change_response(api.engine.containers().change(id, change).await?))
 }
 
@@ -115,7 +115,7 @@ fn change_response(is_new: bool) -> Response<Body> {
 }
 
 fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
-    let text = params.text("t");
+    let text = params.get_or_empty("t");
     if text.is_empty() {
         return Ok(None);
     }
@@ -126,8 +126,8 @@ fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
     Ok(Some(u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds)))
 }
 
-fn signal(params: &Params) -> Result<Option<i32>, Failure> {
-    let text = params.text("signal");
+fn parse_signal_param(params: &Params) -> Result<Option<i32>, Failure> {
+    let text = params.get_or_empty("signal");
     if text.is_empty() {
         return Ok(None);
     }

@@ -36,7 +36,7 @@ pub(crate) async fn logs(api: &Arc<Api>, id: &str, params: &Params, headers: &He
         stderr: params.flag("stderr"),
         since: timestamp_param(params, "since")?,
         until: timestamp_param(params, "until")?,
-        tail: tail(params.text("tail")),
+        tail: parse_tail(params.get_or_empty("tail")),
         timestamps: params.flag("timestamps"),
         details: params.flag("details").then(|| log_details(&found.container)),
         follow: params.flag("follow"),
@@ -68,13 +68,13 @@ where
 }
 
 /// Parses `tail`. Anything but a number means all lines.
-fn tail(text: &str) -> Option<u64> {
+fn parse_tail(text: &str) -> Option<u64> {
     text.parse().ok()
 }
 
 /// Parses a timestamp parameter. Empty or 0 means no limit.
 pub(crate) fn timestamp_param(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
-    match params.text(name) {
+    match params.get_or_empty(name) {
         "" | "0" => Ok(None),
         text => clock::parse_moment(text)
             .map(Some)

@@ -19,7 +19,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     write_state_counts(&mut page, &containers);
     let images = api.engine.images().count().await?;
     page.gauge("berth_engine_images", "Images in the store.", images);
-    let listeners = api.engine.events().listeners();
+    let listeners = api.engine.events().subscriber_count();
     page.gauge(
         "berth_engine_event_listeners",
         "Clients that listen to events.",
@@ -27,7 +27,11 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     );
     write_relay_metrics(&mut page, api.engine.relay_slots());
     write_dropped_query_metrics(&mut page);
-    page.certificate_ends(api.certificate.iter().map(|end| (end.port(), end.seconds())));
+    page.certificate_ends(
+        api.certificate
+            .iter()
+            .map(|end| (end.port(), end.expiry_unix_seconds())),
+    );
     let name = "berth_container_restarts";
     page.head(
         "gauge",

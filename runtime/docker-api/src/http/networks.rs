@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Network, NetworkFailure, NetworkRow, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network};
+use berth_engine::{
+    ConnectedContainer, Network, NetworkFailure, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network,
+};
 use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect, NetworkIpam,
     NetworkResource, PruneNetworksResponse,
@@ -44,15 +46,15 @@ async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiR
     let id = super::create::assigned_id(params)?;
     let request: NetworkCreate = body::json(request).await?;
     let created = NetworkCreated {
-        id: api.engine.networks().create_as(id, request).await?,
+        id: api.engine.networks().create_with_id(id, request).await?,
         warning: String::new(),
     };
     json(StatusCode::CREATED, &created)
 }
 
 async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
-    check_values(&filters)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
+    validate_filter_values(&filters)?;
     let mut all = api.engine.networks().list().await?;
     let pseudo = PSEUDO_NETWORKS.map(|(name, id)| (pseudo_network_resource(name, id), false));
     let real = all.iter_mut().map(|view| {
@@ -66,7 +68,7 @@ async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     json(StatusCode::OK, &rows)
 }
 
-fn check_values(filters: &Filters) -> Result<(), Failure> {
+fn validate_filter_values(filters: &Filters) -> Result<(), Failure> {
     let mut kinds = filters.values("type").into_iter().flatten();
     if let Some(kind) = kinds.find(|kind| !["custom", "builtin"].contains(&kind.as_str())) {
         return Err(FilterError::NetworkType(kind.clone()).into());
@@ -84,7 +86,7 @@ fn matches_filters(filters: &Filters, row: &NetworkResource, used: bool) -> bool
         && filters.any("dangling", |value| {
             matches!(value.as_str(), "true" | "1") == (!used && !builtin)
         })
-        && filters.labels(&row.labels)
+        && filters.matches_labels(&row.labels)
 }
 
 async fn inspect(api: &Arc<Api>, name: &str) -> ApiResult {
@@ -118,11 +120,11 @@ async fn disconnect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiRe
 }
 
 async fn prune(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &PRUNE_FILTERS)?;
-    let until = super::prune::until(&filters)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &PRUNE_FILTERS)?;
+    let until = super::prune::parse_until_filter(&filters)?;
     let should_prune = |network: &Network| {
-        filters.labels(&network.labels)
-            && filters.without_labels(&network.labels)
+        filters.matches_labels(&network.labels)
+            && filters.matches_negated_labels(&network.labels)
             && until.is_none_or(|until| network.created < until)
     };
     let deleted = api.engine.networks().prune(should_prune).await?;
@@ -185,14 +187,14 @@ fn network_resource(view: &NetworkView) -> NetworkResource {
         },
         internal: network.internal,
         attachable: network.attachable,
-        containers: view.rows.iter().map(row).collect(),
+        containers: view.rows.iter().map(network_container_entry).collect(),
         options: network.options.clone(),
         labels: network.labels.clone(),
         ..NetworkResource::default()
     }
 }
 
-fn row(row: &NetworkRow) -> (String, NetworkContainer) {
+fn network_container_entry(row: &ConnectedContainer) -> (String, NetworkContainer) {
     let address = &row.address;
     let ipv6 = address.endpoint.as_ref().and_then(|endpoint| endpoint.ipv6.as_ref());
     let document = NetworkContainer {

@@ -23,7 +23,7 @@ impl Params {
     }
 
     /// The first value of a key, or an empty string.
-    pub(crate) fn text(&self, key: &str) -> &str {
+    pub(crate) fn get_or_empty(&self, key: &str) -> &str {
         self.get(key).unwrap_or("")
     }
 
@@ -46,7 +46,7 @@ impl Params {
 
     /// Parses a boolean as Docker does: empty, `0`, `no`, `false` and `none` are false, anything else is true.
     pub(crate) fn flag(&self, key: &str) -> bool {
-        let value = self.text(key).trim().to_ascii_lowercase();
+        let value = self.get_or_empty(key).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
     }
 }
@@ -66,7 +66,7 @@ mod tests {
         let params = Params::parse("a=1&b=False&c=True&d&e=x%2Fy+z&n=1&n=2&none=none");
         assert!(params.flag("a") && params.flag("c"));
         assert!(!params.flag("b") && !params.flag("d") && !params.flag("none") && !params.flag("absent"));
-        assert_eq!(params.text("e"), "x/y z");
+        assert_eq!(params.get_or_empty("e"), "x/y z");
         assert_eq!(params.all("n"), ["1", "2"]);
         assert_eq!(params.get("d"), Some(""));
         assert_eq!(params.get("absent"), None);

@@ -30,7 +30,7 @@ const BUILD_FILTERS: [&str; 12] = [
 ];
 
 /// Parses the `until` filter: only objects created before it are pruned.
-pub(super) fn until(filters: &Filters) -> Result<Option<i64>, Failure> {
+pub(super) fn parse_until_filter(filters: &Filters) -> Result<Option<i64>, Failure> {
     let mut values = filters.values("until").into_iter().flatten();
     let (Some(text), None) = (values.next(), values.next()) else {
         return match filters.values("until") {
@@ -43,11 +43,11 @@ pub(super) fn until(filters: &Filters) -> Result<Option<i64>, Failure> {
 }
 
 pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &CONTAINER_FILTERS)?;
-    let until = until(&filters)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &CONTAINER_FILTERS)?;
+    let until = parse_until_filter(&filters)?;
     let should_prune = |container: &Container| {
-        filters.labels(&container.config.labels)
-            && filters.without_labels(&container.config.labels)
+        filters.matches_labels(&container.config.labels)
+            && filters.matches_negated_labels(&container.config.labels)
             && until.is_none_or(|until| container.created < until)
     };
     let (deleted, reclaimed) = api.engine.containers().prune(should_prune).await?;
@@ -61,16 +61,16 @@ pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
 }
 
 pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &IMAGE_FILTERS)?;
-    let until = until(&filters)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &IMAGE_FILTERS)?;
+    let until = parse_until_filter(&filters)?;
     // Prune only untagged images, unless `dangling=false`.
     let all = filters
         .values("dangling")
         .is_some_and(|values| values.iter().any(|value| value == "false" || value == "0"));
     let should_prune = |image: &Image| {
         (all || image.names.is_empty())
-            && filters.labels(&image.config.labels)
-            && filters.without_labels(&image.config.labels)
+            && filters.matches_labels(&image.config.labels)
+            && filters.matches_negated_labels(&image.config.labels)
             && until.is_none_or(|until| clock::parse_rfc3339(&image.created).is_some_and(|created| created < until))
     };
     let (removed, reclaimed) = api.engine.images().prune(should_prune).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
 
 /// Prunes the build cache.
 pub(crate) async fn build(api: &Arc<Api>, params: &Params) -> ApiResult {
-    Filters::parse(params.text("filters"), &BUILD_FILTERS)?;
+    Filters::parse(params.get_or_empty("filters"), &BUILD_FILTERS)?;
     let (keys, reclaimed) = api.engine.images().prune_build_cache().await?;
     json(
         StatusCode::OK,

@@ -23,7 +23,7 @@ pub(super) fn credentials(headers: &HeaderMap) -> Option<Credentials> {
 }
 
 pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
-    let (name, tag) = (params.text("fromImage"), params.text("tag"));
+    let (name, tag) = (params.get_or_empty("fromImage"), params.get_or_empty("tag"));
     let last = name.rsplit('/').next().unwrap_or(name);
     let request = PullRequest {
         reference: match tag {
@@ -32,7 +32,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
         },
         // Without a tag, pull all tags.
         all_tags: tag.is_empty() && !last.contains([':', '@']),
-        platform: params.text("platform").to_owned(),
+        platform: params.get_or_empty("platform").to_owned(),
         credentials: credentials(headers),
     };
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
@@ -40,7 +40,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
     stream_progress(
         async move { engine.images().pull(request, sender).await },
         events,
-        pull_lines,
+        pull_progress_messages,
     )
     .await
 }
@@ -61,7 +61,7 @@ fn progress_detail(current: u64, total: u64) -> ProgressDetail {
     }
 }
 
-pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
+pub(super) fn pull_progress_messages(event: PullEvent) -> Vec<ProgressMessage> {
     let plain = ProgressDetail::default;
     vec![match event {
         PullEvent::Started { repository, version } => ProgressMessage {
@@ -85,7 +85,7 @@ pub(super) fn pull_lines(event: PullEvent) -> Vec<ProgressMessage> {
 }
 
 pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: Request<Body>) -> ApiResult {
-    let tag = params.text("tag");
+    let tag = params.get_or_empty("tag");
     let credentials = if request.headers().contains_key(REGISTRY_AUTH_HEADER) {
         credentials(request.headers())
     } else {
@@ -102,12 +102,12 @@ pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: R
     stream_progress(
         async move { engine.images().push(request, sender).await },
         events,
-        push_lines,
+        push_progress_messages,
     )
     .await
 }
 
-fn push_lines(event: PushEvent) -> Vec<ProgressMessage> {
+fn push_progress_messages(event: PushEvent) -> Vec<ProgressMessage> {
     let plain = ProgressDetail::default;
     match event {
         PushEvent::Started(name) => vec![status(format!("The push refers to repository [{name}]"))],

@@ -9,15 +9,15 @@ use super::{Api, ApiResult, empty};
 use crate::error::Failure;
 
 pub(crate) async fn resize(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (rows, columns) = size(params)?;
+    let (rows, columns) = parse_terminal_size(params)?;
     api.engine.containers().resize(id, rows, columns).await?;
     Ok(empty(StatusCode::OK))
 }
 
 /// Parses the terminal size as (rows, columns).
-pub(super) fn size(params: &Params) -> Result<(u16, u16), Failure> {
+pub(super) fn parse_terminal_size(params: &Params) -> Result<(u16, u16), Failure> {
     let number = |name| {
-        let text = params.text(name);
+        let text = params.get_or_empty(name);
         text.parse().map_err(|_| Failure::BadParameter {
             name,
             value: text.to_owned(),

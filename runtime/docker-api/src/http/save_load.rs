@@ -83,7 +83,7 @@ fn progress_messages(event: LoadEvent) -> Vec<ProgressMessage> {
             if names.is_empty() {
                 return vec![stream(format!("Loaded image ID: {}\n", image.id))];
             }
-            let names = names.iter().map(Reference::familiar);
+            let names = names.iter().map(Reference::familiar_string);
             names.map(|name| stream(format!("Loaded image: {name}\n"))).collect()
         }
     }

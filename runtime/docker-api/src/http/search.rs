@@ -19,13 +19,13 @@ const DEFAULT_LIMIT: u8 = 25;
 const MAX_LIMIT: u8 = 100;
 
 pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &FILTERS)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &FILTERS)?;
     for flag in ["is-automated", "is-official"] {
         filters.check_flag(flag)?;
     }
-    let min_stars = stars(&filters)?;
-    let limit = limit(params.text("limit"))?;
-    let term = params.text("term");
+    let min_stars = parse_min_stars(&filters)?;
+    let limit = parse_limit(params.get_or_empty("limit"))?;
+    let term = params.get_or_empty("term");
     if term.contains("://") {
         return Err(Failure::SearchScheme(term.to_owned()));
     }
@@ -44,13 +44,13 @@ pub(super) async fn search(api: &Arc<Api>, params: &Params, headers: &HeaderMap)
 }
 
 /// The minimum star count: the highest `stars` filter value.
-fn stars(filters: &Filters) -> Result<i64, FilterError> {
+fn parse_min_stars(filters: &Filters) -> Result<i64, FilterError> {
     let values = filters.values("stars").into_iter().flatten();
     let mut numbers = values.map(|text| text.parse::<i64>().map_err(|_| FilterError::Stars(text.clone())));
     numbers.try_fold(0, |highest: i64, number| Ok(highest.max(number?)))
 }
 
-fn limit(text: &str) -> Result<u8, Failure> {
+fn parse_limit(text: &str) -> Result<u8, Failure> {
     let invalid = |_| Failure::BadParameter {
         name: "limit",
         value: text.to_owned(),

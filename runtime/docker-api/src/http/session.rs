@@ -347,7 +347,7 @@ mod tests {
         input: OwnedWriteHalf,
     }
 
-    fn process() -> Process {
+    fn fake_process() -> Process {
         let (keeper, ours) = StdStream::pair().unwrap();
         keeper.set_nonblocking(true).unwrap();
         let attached = Attached::new(AttachedSocket {
@@ -385,7 +385,7 @@ mod tests {
     #[tokio::test]
     async fn engine_shutdown_is_an_error_unless_the_process_has_exited() {
         let payload = frame(Stream::Stdout, "said");
-        let mut running = process();
+        let mut running = fake_process();
         running.keeper.write_all(&payload).await.unwrap();
         assert_eq!(running.output.next().await.unwrap().unwrap(), payload);
         running.keeper.write_all(&payload[..9]).await.unwrap();
@@ -393,7 +393,7 @@ mod tests {
         let message = "the engine is shutting down; the process keeps running without this client";
         assert_eq!(collect_output(running.output).await, frame(Stream::System, message));
 
-        let mut exited = process();
+        let mut exited = fake_process();
         exited.ended.send(()).unwrap();
         exited.stop.send_replace(true);
         exited.keeper.write_all(&payload).await.unwrap();
@@ -403,7 +403,7 @@ mod tests {
 
     #[tokio::test]
     async fn truncated_output_sends_complete_frames_then_an_error() {
-        let mut process = process();
+        let mut process = fake_process();
         let payload = frame(Stream::Stderr, "said");
         process
             .keeper
@@ -418,7 +418,7 @@ mod tests {
 
     #[tokio::test]
     async fn input_is_delivered_after_the_client_disconnects() {
-        let mut process = process();
+        let mut process = fake_process();
         let typed = vec![b'a'; 100_000];
         let (near, mut far) = tokio::io::duplex(typed.len());
         far.write_all(&typed).await.unwrap();
@@ -448,7 +448,7 @@ mod tests {
 
     #[tokio::test]
     async fn slow_client_blocks_the_process_without_losing_output() {
-        let process = process();
+        let process = fake_process();
         let chunk = frame(Stream::Stdout, &"a".repeat(60_000));
         let mut keeper = process.keeper;
         drop(process.input);

@@ -33,7 +33,9 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
             sample_stats(api, &id, &mut before).await?;
             tokio::time::sleep(INTERVAL).await;
         }
-        return Ok(json(Body::from(line(&sample_stats(api, &id, &mut before).await?)?)));
+        return Ok(json(Body::from(to_json_line(
+            &sample_stats(api, &id, &mut before).await?,
+        )?)));
     }
     let (sender, receiver) = mpsc::channel(SAMPLE_QUEUE_CAPACITY);
     let api = Arc::clone(api);
@@ -41,7 +43,7 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
         let mut before = None;
         loop {
             let sampled = sample_stats(&api, &id, &mut before).await;
-            let Ok(document) = sampled.and_then(|document| line(&document)) else {
+            let Ok(document) = sampled.and_then(|document| to_json_line(&document)) else {
                 // End the stream: the container was removed or the engine is shutting down.
                 return;
             };
@@ -65,14 +67,14 @@ async fn sample_stats(api: &Arc<Api>, id: &str, before: &mut Option<Sample>) -> 
         *before = None;
         return Ok(documents::empty(&container));
     }
-    let sample = containers.sample(&container).await?;
+    let sample = containers.sample_stats(&container).await?;
     let facts = api.engine.host_info();
     let document = documents::from_samples(&container, before.as_ref(), &sample, facts.cpus, facts.memory_total);
     *before = Some(sample);
     Ok(document)
 }
 
-fn line(document: &ContainerStats) -> Result<Vec<u8>, Failure> {
+fn to_json_line(document: &ContainerStats) -> Result<Vec<u8>, Failure> {
     let mut line = serde_json::to_vec(document)?;
     line.push(b'\n');
     Ok(line)

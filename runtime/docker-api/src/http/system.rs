@@ -32,7 +32,7 @@ pub(crate) fn ping() -> Response<Body> {
 
 pub(crate) fn version(api: &Arc<Api>) -> ApiResult {
     let identity = &api.identity;
-    let kernel = kernel();
+    let kernel = kernel_release();
     let details = [
         ("ApiVersion", API_VERSION),
         ("MinAPIVersion", MIN_API_VERSION),
@@ -99,8 +99,8 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         logging_driver: "json-file".to_owned(),
         cgroup_driver: "cgroupfs".to_owned(),
         cgroup_version: api.identity.cgroup_version.to_owned(),
-        n_events_listener: i64::try_from(api.engine.events().listeners()).unwrap_or(i64::MAX),
-        kernel_version: kernel(),
+        n_events_listener: i64::try_from(api.engine.events().subscriber_count()).unwrap_or(i64::MAX),
+        kernel_version: kernel_release(),
         operating_system: operating_system().await,
         os_type: "linux".to_owned(),
         architecture: uname.machine().to_string_lossy().into_owned(),
@@ -164,7 +164,7 @@ fn required_features() -> SystemInfo {
 pub async fn host_facts() -> BTreeMap<String, String> {
     let facts = [
         ("architecture", architecture().to_owned()),
-        ("kernelversion", kernel()),
+        ("kernelversion", kernel_release()),
         ("operatingsystem", operating_system().await),
         ("ostype", "linux".to_owned()),
         ("storagedriver", documents::DRIVER.to_owned()),
@@ -172,7 +172,7 @@ pub async fn host_facts() -> BTreeMap<String, String> {
     facts.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
-fn kernel() -> String {
+fn kernel_release() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 

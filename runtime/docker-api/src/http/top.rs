@@ -10,7 +10,7 @@ use super::{Api, ApiResult, json};
 
 pub(crate) async fn top(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let containers = api.engine.containers();
-    let table = containers.processes(id, params.text("ps_args")).await?;
+    let table = containers.processes(id, params.get_or_empty("ps_args")).await?;
     let document = TopResponse {
         titles: table.titles,
         processes: table.rows,

@@ -65,7 +65,7 @@ impl Upgrade {
     }
 
     /// The socket's send buffer.
-    pub(super) fn send_buffer(&self) -> ClientSocket {
+    pub(super) fn client_socket(&self) -> ClientSocket {
         self.send_buffer.clone()
     }
 

@@ -36,16 +36,16 @@ pub(crate) async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult 
 }
 
 pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &LIST_FILTERS)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &LIST_FILTERS)?;
     filters.check_flag("dangling")?;
-    let used = api.engine.volumes().used().await?;
+    let used = api.engine.volumes().containers_by_volume().await?;
     let volumes = api.engine.volumes().list();
     let matches_filters = |volume: &&Volume| {
         let dangling = !used.contains_key(&volume.name);
         filters.any("name", |part| volume.name.contains(part.as_str()))
             && filters.any("driver", |driver| driver == DRIVER)
             && filters.any("dangling", |value| matches!(value.as_str(), "true" | "1") == dangling)
-            && filters.labels(&volume.labels)
+            && filters.matches_labels(&volume.labels)
     };
     let volumes = volumes
         .iter()
@@ -84,7 +84,7 @@ pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiRe
 }
 
 pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiResult {
-    let filters = Filters::parse(params.text("filters"), &PRUNE_FILTERS)?;
+    let filters = Filters::parse(params.get_or_empty("filters"), &PRUNE_FILTERS)?;
     let is_true = |word: &String| matches!(word.as_str(), "true" | "1");
     let all =
         minor < ANONYMOUS_PRUNE_SINCE_MINOR || filters.values("all").is_some_and(|values| values.iter().any(is_true));
@@ -96,8 +96,9 @@ pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiRes
         };
         excluded.is_none_or(|labels| !labels.iter().any(has))
     };
-    let should_prune =
-        |volume: &Volume| (all || volume.anonymous) && filters.labels(&volume.labels) && lacks_excluded_labels(volume);
+    let should_prune = |volume: &Volume| {
+        (all || volume.anonymous) && filters.matches_labels(&volume.labels) && lacks_excluded_labels(volume)
+    };
     let (names, reclaimed) = api.engine.volumes().prune(should_prune).await?;
     let response = PruneVolumesResponse {
         space_reclaimed: reclaimed,
@@ -111,7 +112,12 @@ pub(super) fn volume_resource(api: &Arc<Api>, volume: &Volume) -> VolumeResource
         created_at: clock::render(volume.created),
         driver: DRIVER.to_owned(),
         labels: Some(volume.labels.clone()).filter(|labels| !labels.is_empty()),
-        mountpoint: api.engine.volumes().data(&volume.name).to_string_lossy().into_owned(),
+        mountpoint: api
+            .engine
+            .volumes()
+            .data_dir(&volume.name)
+            .to_string_lossy()
+            .into_owned(),
         name: volume.name.clone(),
         options: Some(volume.options.clone()),
         scope: "local".to_owned(),

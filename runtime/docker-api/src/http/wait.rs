@@ -13,7 +13,7 @@ use super::params::Params;
 use super::{Api, ApiResult};
 
 pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let condition = match params.text("condition") {
+    let condition = match params.get_or_empty("condition") {
         "next-exit" => Condition::NextExit,
         "removed" => Condition::Removed,
         _ => Condition::NotRunning,
@@ -21,7 +21,7 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
     // Register the waiter before sending the headers, so that the client's following `start` cannot race with it.
     let waiting = api.engine.containers().wait(id, condition).await?;
     let body = stream::once(async move {
-        let result = match waiting.finished().await {
+        let result = match waiting.wait_for_exit_code().await {
             Some(status_code) => WaitResponse {
                 error: None,
                 status_code,

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::attach::{acquire_attach_permit, open, upgrade_response};
+use super::attach::{acquire_attach_permit, open_attach_session, upgrade_response};
 use super::params::Params;
 use super::session::Framing;
 use super::upgrade::{Duplex, Upgrade};
@@ -39,7 +39,7 @@ pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
 }
 
 /// The request's `Sec-WebSocket-Key`; `None` for a cross-origin request or an unsupported version.
-pub(crate) fn key(headers: &HeaderMap) -> Option<&HeaderValue> {
+pub(crate) fn handshake_key(headers: &HeaderMap) -> Option<&HeaderValue> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION);
     let supported = version.is_some_and(|version| version == VERSION);
     headers
@@ -54,16 +54,16 @@ pub(crate) fn set_handshake_headers(headers: &mut HeaderMap, key: HeaderValue) {
 }
 
 pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut request: Request<Body>) -> ApiResult {
-    let accept = key(request.headers()).map(|key| derive_accept_key(key.as_bytes()));
+    let accept = handshake_key(request.headers()).map(|key| derive_accept_key(key.as_bytes()));
     let accept = accept.and_then(|accept| HeaderValue::try_from(accept).ok());
     let accept = accept.ok_or(Failure::WebSocket)?;
     let found = api.engine.containers().find(id).await?;
     let permit = acquire_attach_permit(api)?;
-    let session = open(api, &found, params, Framing::Plain).await?;
+    let session = open_attach_session(api, &found, params, Framing::Plain).await?;
     api.engine.containers().emit_attached(&found.container);
     let on_upgrade = Upgrade::from_request(&mut request);
     tokio::spawn(async move {
-        let send_buffer = on_upgrade.send_buffer();
+        let send_buffer = on_upgrade.client_socket();
         match on_upgrade.connection().await {
             Ok(connection) => {
                 let (session_end, relay_end) = tokio::io::duplex(CHUNK_BYTES);
@@ -138,7 +138,7 @@ mod tests {
             headers.insert(header::SEC_WEBSOCKET_KEY, HeaderValue::from_static("k"));
             headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(version));
             headers.extend(origin.map(|origin| (header::ORIGIN, HeaderValue::from_static(origin))));
-            key(&headers).is_some()
+            handshake_key(&headers).is_some()
         };
         assert!(check(None, "13") && check(Some("https://e:2376"), "13"));
         assert!(!check(Some("https://evil"), "13") && !check(Some("null"), "13") && !check(None, "8"));

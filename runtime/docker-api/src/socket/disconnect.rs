@@ -35,7 +35,7 @@ impl DisconnectWatch {
     }
 
     /// The socket's send buffer.
-    pub(super) fn send_buffer(&self) -> ClientSocket {
+    pub(super) fn client_socket(&self) -> ClientSocket {
         self.stream.clone().map(ClientSocket::new).unwrap_or_default()
     }
 

@@ -52,7 +52,9 @@ impl UpgradeBarrier {
             return Poll::Ready(());
         };
         // Do not wait if the kernel cannot report the number of unread bytes.
-        while berth_exec::unread(&self.stream).is_ok_and(|bytes| bytes > 0) && since.elapsed() < CLIENT_READ_TIMEOUT {
+        while berth_exec::unread_socket_bytes(&self.stream).is_ok_and(|bytes| bytes > 0)
+            && since.elapsed() < CLIENT_READ_TIMEOUT
+        {
             if poll_timer.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
             }

@@ -29,7 +29,7 @@ const KEY: &str = "--tlskey";
 const CRL: &str = "--tlscrl";
 
 impl TlsFiles {
-    /// All paths, in the order of [`TlsMaterial::parts`].
+    /// All paths, in the order of [`TlsMaterial::file_contents`].
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.cloned().collect()
@@ -47,7 +47,7 @@ pub(crate) struct TlsMaterial {
 impl TlsMaterial {
     /// Reads all files.
     pub(crate) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
-        let read = |flag, path: &PathBuf| Pem::read(path).map_err(|error| error.named(flag));
+        let read = |flag, path: &PathBuf| Pem::read(path).map_err(|error| error.with_option_name(flag));
         let crl = files.crl.as_ref();
         Ok(Self {
             ca: read(CA, &files.ca)?,
@@ -58,13 +58,13 @@ impl TlsMaterial {
     }
 
     /// The file contents in order: CA, certificate, key, CRL.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn file_contents(&self) -> impl Iterator<Item = &[u8]> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.map(Pem::bytes)
     }
 
     /// Reassembles file contents sent by another process; missing parts are empty.
-    pub(crate) fn from_parts(parts: Vec<Vec<u8>>, files: &TlsFiles) -> Self {
+    pub(crate) fn from_file_contents(parts: Vec<Vec<u8>>, files: &TlsFiles) -> Self {
         let mut parts = parts.into_iter();
         let mut next = |path: &PathBuf| Pem::from_bytes(path, parts.next().unwrap_or_default());
         Self {
@@ -80,18 +80,18 @@ impl TlsMaterial {
 pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(provider());
     let TlsMaterial { ca, cert, key, crl } = material;
-    let ca_error = |error: FileError| error.named(CA);
+    let ca_error = |error: FileError| error.with_option_name(CA);
     let cas = TrustedCas::new(ca.certificates().map_err(ca_error)?, Arc::clone(&provider));
-    let mut cas = cas.map_err(|source| ca_error(ca.unusable(source)))?;
+    let mut cas = cas.map_err(|source| ca_error(ca.invalid_contents_error(source)))?;
     if let Some(crl) = crl {
-        let crl_error = |error: FileError| error.named(CRL);
+        let crl_error = |error: FileError| error.with_option_name(CRL);
         // An expired CRL rejects all clients.
-        let with_crl = cas.with_crls(crl.revoked().map_err(crl_error)?);
-        cas = with_crl.map_err(|source| crl_error(crl.unusable(source)))?;
+        let with_crl = cas.with_crls(crl.revocation_lists().map_err(crl_error)?);
+        cas = with_crl.map_err(|source| crl_error(crl.invalid_contents_error(source)))?;
     }
     let identity = TlsIdentity::new(cert, key, &provider).map_err(|wrong| match wrong {
-        TlsIdentityError::Cert(error) => error.named(CERT),
-        TlsIdentityError::Key(error) => error.named(KEY),
+        TlsIdentityError::Cert(error) => error.with_option_name(CERT),
+        TlsIdentityError::Key(error) => error.with_option_name(KEY),
     })?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(VERSIONS)

@@ -9,7 +9,7 @@ use berth_images::{ExtractOptions, Instruction, LayerPin};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::mounts::{MountFlag, missing, source_of};
+use super::mounts::{MountFlag, missing_source_error, mount_source_path};
 use super::sources::ResolvedSource;
 use super::stage::StageBuild;
 use crate::model::error::Failure;
@@ -88,7 +88,7 @@ impl StageBuild<'_> {
             if let Some(from) = flag.option(&["from"]).filter(|from| !from.is_empty()) {
                 self.seed_cache(instruction, flag, from, &path).await?;
             }
-            chown(&path, flag.number("uid"), flag.number("gid"))?;
+            chown(&path, flag.numeric_option("uid"), flag.numeric_option("gid"))?;
             fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(DEFAULT_MODE)))?;
         }
         Ok(Some(CacheGuard {
@@ -105,12 +105,12 @@ impl StageBuild<'_> {
         from: &str,
         path: &Path,
     ) -> Result<(), Failure> {
-        let source = source_of(flag);
+        let source = mount_source_path(flag);
         let root = self.source_root(Some(from), instruction).await?;
         let to = File::open(path)?;
         let copied = self.builder.engine.actions.blocking(move || {
             let found = ResolvedSource::open(&root, &source)?.filter(|found| found.is_directory);
-            let found = found.ok_or_else(|| missing(&source))?;
+            let found = found.ok_or_else(|| missing_source_error(&source))?;
             let copied = found.source.copy(to.into(), ExtractOptions::default());
             copied.map_err(|error| Failure::Image(error.into()))
         });

@@ -24,7 +24,8 @@ pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String,
     }
     let directory = directory.join(CONTEXTS_DIR);
     fs::rename(sent, &directory)?;
-    let index = Root::at(&directory)?.read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
+    let index = Root::from_host_path(&directory)?
+        .read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
     parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
 
@@ -50,7 +51,7 @@ impl Builder {
 
     /// Builds an image containing only the files of a named context.
     pub(super) async fn context_as_image(&self, number: &str) -> Result<BuiltStage, Failure> {
-        let root = Arc::new(Root::at(&self.context_dir(number)?)?);
+        let root = Arc::new(Root::from_host_path(&self.context_dir(number)?)?);
         let actions = self.engine.actions.clone();
         let drafted = actions.with_images(|images| images.start_image(None));
         let mut draft = drafted.await?;

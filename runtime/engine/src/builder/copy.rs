@@ -15,7 +15,7 @@ use crate::model::error::Failure;
 impl CopyPlan {
     /// Copies all sources. Returns a warning if the `--chown` user or group is not in the image. May block.
     pub(super) fn copy(&self, root: &Root) -> Result<Option<PlanError>, Failure> {
-        let owner = self.owner.as_deref().map(|text| owner_of(root, text));
+        let owner = self.owner.as_deref().map(|text| resolve_chown(root, text));
         let (owner, unknown) = owner.transpose()?.unzip();
         let options = ExtractOptions {
             owner: owner.or_else(|| (!self.keeps_owners).then_some((0, 0))),
@@ -59,7 +59,7 @@ impl CopyPlan {
             && let Some(archive) = open_archive(parent, name)?
         {
             root.create_dir_all(target, owner)?;
-            let top = root.directory(Path::new("/"))?.ok_or(Failure::Stopping)?;
+            let top = root.open_directory(Path::new("/"))?.ok_or(Failure::Stopping)?;
             // Extracted files keep the archive's owners unless `--chown` is given, and always keep their modes.
             let options = ExtractOptions {
                 owner: self.owner.as_ref().and(options.owner),
@@ -94,14 +94,14 @@ fn open_archive(parent: &std::os::fd::OwnedFd, name: &[u8]) -> Result<Option<Fil
 }
 
 /// UID and GID of the image's `USER`, for new directories; root if the user does not exist.
-pub(super) fn user_of(root: &Root, user: &str) -> Result<(u32, u32), Failure> {
+pub(super) fn resolve_image_user(root: &Root, user: &str) -> Result<(u32, u32), Failure> {
     let accounts = root.account_files()?;
     Ok(berth_plan::account(&accounts.passwd, &accounts.group, user).unwrap_or_default())
 }
 
 /// Resolves `USER:GROUP`, as names in the image or numbers. Without a group, a numeric user gets the same GID
 /// and a named user their primary group. Unknown names become root, as in BuildKit, with a warning.
-fn owner_of(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
+fn resolve_chown(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
     let accounts = root.account_files()?;
     let find = |text: &str| match text.parse() {
         Ok(number) => Ok((number, number)),

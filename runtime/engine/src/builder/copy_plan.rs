@@ -10,8 +10,8 @@ use berth_images::{
 };
 
 use super::BuiltStage;
-use super::download::{is_repository, is_url};
-use super::sources::{ResolvedSource, clean, find, find_with_parents};
+use super::download::{is_git_repository, is_url};
+use super::sources::{ResolvedSource, find, find_with_parents, normalize_path};
 use super::stage::StageBuild;
 use crate::model::build::{BuildFailure, NamedContext};
 use crate::model::error::Failure;
@@ -65,8 +65,8 @@ impl StageBuild<'_> {
         args.retain(|arg| !arg.starts_with("<<"));
         let is_add = instruction.keyword == Keyword::Add;
         let (urls, args): (Vec<String>, Vec<String>) =
-            args.into_iter().partition(|arg| is_url(arg) || is_repository(arg));
-        if let Some(url) = urls.iter().find(|url| !is_add || is_repository(url)) {
+            args.into_iter().partition(|arg| is_url(arg) || is_git_repository(arg));
+        if let Some(url) = urls.iter().find(|url| !is_add || is_git_repository(url)) {
             let reason = if is_add {
                 "git repositories are not supported"
             } else {
@@ -115,7 +115,7 @@ impl StageBuild<'_> {
 
     /// The arguments, with variables expanded.
     fn expanded_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
-        let (scope, escape) = (self.scope(), self.builder.stages.escape);
+        let (scope, escape) = (self.variables_in_scope(), self.builder.stages.escape);
         let args = match instruction.json_arguments() {
             Some(args) => args.iter().map(|arg| expand(arg, &scope, escape)).collect(),
             None => shell_split(&instruction.arguments, &scope, escape),
@@ -126,7 +126,7 @@ impl StageBuild<'_> {
     /// The value of a flag, with variables expanded.
     fn flag(&self, instruction: &Instruction, name: &str) -> Result<Option<String>, Failure> {
         let value = instruction.flag(name);
-        let value = value.map(|text| expand(text, &self.scope(), self.builder.stages.escape));
+        let value = value.map(|text| expand(text, &self.variables_in_scope(), self.builder.stages.escape));
         value
             .transpose()
             .map_err(|reason| Failure::NoSuchThing(format!("--{name}: {reason}")))
@@ -146,7 +146,7 @@ impl StageBuild<'_> {
         let directory = self.builder.create_temp_dir("documents")?;
         for heredoc in &instruction.heredocs {
             let content = if heredoc.expand {
-                let text = expand_heredoc(&heredoc.content, &self.scope());
+                let text = expand_heredoc(&heredoc.content, &self.variables_in_scope());
                 text.map_err(|reason| Failure::NoSuchThing(reason.to_owned()))?
             } else {
                 heredoc.content.clone()
@@ -159,14 +159,14 @@ impl StageBuild<'_> {
 
     /// Resolves `--from` to a stage or an image.
     pub(super) async fn resolve_from(&self, from: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
-        let stage = self.builder.stages.find_before(from, self.index);
+        let stage = self.builder.stages.find_earlier_stage(from, self.index);
         match stage.and_then(|index| self.done.get(&index)) {
             Some(built) => Ok(built.clone()),
             None if from.parse::<usize>().is_ok() => {
                 let reason = format!("there is no stage {from} before this one");
                 Err(BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into())
             }
-            None => self.builder.image(from, instruction).await,
+            None => self.builder.resolve_image(from, instruction).await,
         }
     }
 
@@ -177,11 +177,11 @@ impl StageBuild<'_> {
         instruction: &Instruction,
     ) -> Result<Arc<Root>, Failure> {
         let Some(from) = from else {
-            return Ok(Arc::new(Root::at(&self.builder.context)?));
+            return Ok(Arc::new(Root::from_host_path(&self.builder.context)?));
         };
-        let is_stage = self.builder.stages.find_before(from, self.index).is_some();
+        let is_stage = self.builder.stages.find_earlier_stage(from, self.index).is_some();
         if let Some(NamedContext::Folder(directory)) = self.builder.request.context(from).filter(|_| !is_stage) {
-            return Ok(Arc::new(Root::at(&self.builder.context_dir(directory)?)?));
+            return Ok(Arc::new(Root::from_host_path(&self.builder.context_dir(directory)?)?));
         }
         let built = self.resolve_from(from, instruction).await?;
         let actions = self.builder.engine.actions.clone();
@@ -216,7 +216,7 @@ fn bool_flag(instruction: &Instruction, name: &str) -> Option<bool> {
 
 /// Resolves a destination path against the working directory.
 fn resolve_target(directory: &str, path: &str) -> String {
-    let absolute = clean(&Path::new("/").join(directory).join(path));
+    let absolute = normalize_path(&Path::new("/").join(directory).join(path));
     let absolute = absolute.to_string_lossy().into_owned();
     let is_directory = path.ends_with('/') || path.ends_with("/.") || path == "." || path == "..";
     if is_directory && absolute != "/" {
@@ -264,7 +264,7 @@ impl CopyPlan {
 
     /// Here-documents are never excluded or unpacked.
     fn find_heredocs(&mut self, heredocs: &Path) -> Result<(), Failure> {
-        for mut found in find(&Arc::new(Root::at(heredocs)?), "*")? {
+        for mut found in find(&Arc::new(Root::from_host_path(heredocs)?), "*")? {
             found.never_unpack = true;
             self.sources.push(found);
         }

@@ -24,10 +24,10 @@ const MAX_DOWNLOAD_BYTES: u64 = 64 << 30;
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 /// Downloaded files are owner-only, since HTTP carries no permissions.
-const MODE: u32 = 0o600;
+const DOWNLOADED_FILE_MODE: u32 = 0o600;
 
 /// File name for a URL that has none.
-const UNNAMED: &str = "__unnamed__";
+const FALLBACK_FILE_NAME: &str = "__unnamed__";
 
 /// Whether a source is an HTTP or HTTPS URL.
 pub(super) fn is_url(source: &str) -> bool {
@@ -35,7 +35,7 @@ pub(super) fn is_url(source: &str) -> bool {
 }
 
 /// Whether a source is a git repository, which is not supported.
-pub(super) fn is_repository(source: &str) -> bool {
+pub(super) fn is_git_repository(source: &str) -> bool {
     let path = source.split(['#', '?']).next().unwrap_or_default();
     let schemes = ["git://", "ssh://", "git@"];
     schemes.iter().any(|scheme| source.starts_with(scheme)) || is_url(source) && path.ends_with(".git")
@@ -62,7 +62,7 @@ impl Builder {
             }
             let path = self
                 .create_temp_dir("fetched")?
-                .join(name.as_deref().unwrap_or(UNNAMED));
+                .join(name.as_deref().unwrap_or(FALLBACK_FILE_NAME));
             let digest = self.save_download(url, file, &path).await?;
             Ok((path, digest))
         };
@@ -73,7 +73,7 @@ impl Builder {
         }
         let directory = path.parent().unwrap_or(&path);
         let name = Path::new("/").join(path.file_name().unwrap_or_default());
-        let found = ResolvedSource::open(&Arc::new(Root::at(directory)?), &name)?;
+        let found = ResolvedSource::open(&Arc::new(Root::from_host_path(directory)?), &name)?;
         found.ok_or_else(|| failed(format!("{url}: downloaded file is missing")))
     }
 
@@ -97,7 +97,7 @@ fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Resul
         }
     }
     let (digest, _, file) = writer.finish();
-    rustix::fs::fchmod(&file, Mode::from_raw_mode(MODE))?;
+    rustix::fs::fchmod(&file, Mode::from_raw_mode(DOWNLOADED_FILE_MODE))?;
     let time = Timespec {
         tv_sec: modified.unwrap_or_default(),
         tv_nsec: 0,
@@ -131,7 +131,11 @@ mod tests {
             ("a.git", false, false),
             ("http", false, false),
         ] {
-            assert_eq!((is_url(source), is_repository(source)), (url, repository), "{source}");
+            assert_eq!(
+                (is_url(source), is_git_repository(source)),
+                (url, repository),
+                "{source}"
+            );
         }
         assert_eq!(parse_http_date("Tue, 05 Mar 2024 10:00:00 GMT"), Some(1_709_632_800));
         assert_eq!(parse_http_date("yesterday"), None);

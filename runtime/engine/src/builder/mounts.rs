@@ -9,7 +9,7 @@ use berth_images::{ExtractOptions, Instruction, expand};
 use berth_wire::docker::Mount;
 
 use super::caches::CacheGuard;
-use super::sources::{ResolvedSource, clean};
+use super::sources::{ResolvedSource, normalize_path};
 use super::stage::StageBuild;
 use crate::model::error::Failure;
 
@@ -55,7 +55,7 @@ impl MountFlag {
             .map(|value| value.is_empty() || value == "true" || value == "1")
     }
 
-    pub(super) fn number(&self, name: &str) -> Option<u32> {
+    pub(super) fn numeric_option(&self, name: &str) -> Option<u32> {
         self.options.get(name)?.parse().ok()
     }
 
@@ -156,7 +156,7 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
         _ if kind == Kind::Secret && !id.is_empty() => format!("{SECRETS_DIR}/{id}"),
         _ => return Err("--mount: target is required".to_owned()),
     };
-    let target = clean(&Path::new("/").join(directory).join(&flag.target));
+    let target = normalize_path(&Path::new("/").join(directory).join(&flag.target));
     flag.target = target.to_string_lossy().into_owned();
     Ok(flag)
 }
@@ -174,7 +174,7 @@ pub(super) fn bind_mount(path: &Path, target: &str, read_only: bool) -> Mount {
 
 impl StageBuild<'_> {
     /// Prepares a command's mounts and acquires its cache directories.
-    pub(super) async fn mounts(
+    pub(super) async fn prepare_run_mounts(
         &self,
         instruction: &Instruction,
         mounts: &Mounts,
@@ -195,7 +195,7 @@ impl StageBuild<'_> {
                     caches.push(cache);
                 }
                 Kind::Secret => {
-                    let path = self.secret(flag)?;
+                    let path = self.write_secret_file(flag)?;
                     ready.extend(path.map(|path| bind_mount(&path, &flag.target, true)));
                 }
                 Kind::Bind => {
@@ -219,10 +219,10 @@ impl StageBuild<'_> {
                 digests.push(self.resolve_from(from, instruction).await?.key);
                 continue;
             }
-            let source = source_of(flag);
+            let source = mount_source_path(flag);
             let root = self.source_root(None, instruction).await?;
             let digest = self.builder.engine.actions.blocking(move || {
-                let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing(&source))?;
+                let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
                 Ok::<_, Failure>(found.source.digest()?)
             });
             digests.push(digest.await??);
@@ -253,7 +253,7 @@ impl StageBuild<'_> {
     }
 
     /// Writes a secret to a temporary file.
-    fn secret(&self, flag: &MountFlag) -> Result<Option<PathBuf>, Failure> {
+    fn write_secret_file(&self, flag: &MountFlag) -> Result<Option<PathBuf>, Failure> {
         let Some(secret) = self.find_secret(flag)? else {
             return Ok(None);
         };
@@ -261,8 +261,8 @@ impl StageBuild<'_> {
         fs::write(&path, secret)?;
         chown(
             &path,
-            Some(flag.number("uid").unwrap_or(0)),
-            Some(flag.number("gid").unwrap_or(0)),
+            Some(flag.numeric_option("uid").unwrap_or(0)),
+            Some(flag.numeric_option("gid").unwrap_or(0)),
         )?;
         fs::set_permissions(&path, fs::Permissions::from_mode(flag.mode(DEFAULT_SECRET_MODE)))?;
         Ok(Some(path))
@@ -272,18 +272,18 @@ impl StageBuild<'_> {
     /// copy, so writes are discarded.
     async fn bind_source(&self, instruction: &Instruction, flag: &MountFlag) -> Result<PathBuf, Failure> {
         let from = flag.option(&["from"]).filter(|from| !from.is_empty());
-        let source = source_of(flag);
+        let source = mount_source_path(flag);
         let context = fs::canonicalize(&self.builder.context)?;
         let path = context.join(source.strip_prefix("/").unwrap_or(&source));
         if from.is_none() && is_read_only(flag, true) {
             // Symlinks must not escape the build context.
             let real = fs::canonicalize(&path).ok().filter(|real| real.starts_with(&context));
-            return real.ok_or_else(|| missing(&source));
+            return real.ok_or_else(|| missing_source_error(&source));
         }
         let root = self.source_root(from, instruction).await?;
         let temp_dir = self.builder.create_temp_dir("bind")?;
         let copied = self.builder.engine.actions.blocking(move || {
-            let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing(&source))?;
+            let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
             let options = ExtractOptions::default();
             let copied = found.source.copy(File::open(&temp_dir)?.into(), options);
             copied.map_err(|error| Failure::Image(error.into()))?;
@@ -298,11 +298,11 @@ impl StageBuild<'_> {
 }
 
 /// The mount's `source` path, `/` by default.
-pub(super) fn source_of(flag: &MountFlag) -> PathBuf {
-    clean(&Path::new("/").join(flag.option(&["source", "src"]).unwrap_or_default()))
+pub(super) fn mount_source_path(flag: &MountFlag) -> PathBuf {
+    normalize_path(&Path::new("/").join(flag.option(&["source", "src"]).unwrap_or_default()))
 }
 
-pub(super) fn missing(source: &Path) -> Failure {
+pub(super) fn missing_source_error(source: &Path) -> Failure {
     Failure::NoSuchThing(format!(
         "--mount: {}: there is no such file or directory",
         source.display()

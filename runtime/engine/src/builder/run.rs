@@ -10,7 +10,7 @@ use super::{BuildEvent, EngineHandle};
 use crate::host::logs::LogOptions;
 use crate::model::build::{BuildFailure, STEP_LABEL};
 use crate::model::error::Failure;
-use crate::model::inputs::Change;
+use crate::model::inputs::LifecycleOperation;
 use crate::service::engine_handle::Condition;
 
 /// Build containers always use this log driver, because their output is read from the log.
@@ -64,7 +64,7 @@ struct StepContainer {
     is_removed: bool,
 }
 
-const REMOVAL: Change = Change::Remove {
+const FORCE_REMOVE_WITH_VOLUMES: LifecycleOperation = LifecycleOperation::Remove {
     force: true,
     volumes: true,
 };
@@ -72,7 +72,11 @@ const REMOVAL: Change = Change::Remove {
 impl StepContainer {
     async fn remove(mut self) -> Result<(), Failure> {
         self.is_removed = true;
-        let removed = self.engine.containers().change(&self.id, REMOVAL).await;
+        let removed = self
+            .engine
+            .containers()
+            .change(&self.id, FORCE_REMOVE_WITH_VOLUMES)
+            .await;
         self.engine
             .actions
             .shared
@@ -89,7 +93,7 @@ impl Drop for StepContainer {
         }
         let (engine, id, temp_image) = (self.engine.clone(), self.id.clone(), self.temp_image.clone());
         tokio::spawn(async move {
-            if let Err(error) = engine.containers().change(&id, REMOVAL).await {
+            if let Err(error) = engine.containers().change(&id, FORCE_REMOVE_WITH_VOLUMES).await {
                 tracing::warn!(container = id, %error, "cannot remove intermediate container");
             }
             engine.actions.shared.images.unregister_temporary_image(&temp_image);
@@ -99,7 +103,7 @@ impl Drop for StepContainer {
 
 impl StageBuild<'_> {
     /// Resolves a `RUN` instruction.
-    pub(super) fn command(&self, instruction: &Instruction) -> Result<Command, Failure> {
+    pub(super) fn resolve_run_command(&self, instruction: &Instruction) -> Result<Command, Failure> {
         let failed = |reason: String| -> Failure {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
         };
@@ -132,7 +136,7 @@ impl StageBuild<'_> {
         }
         let mounts = Mounts::parse(
             instruction,
-            &self.scope(),
+            &self.variables_in_scope(),
             self.builder.stages.escape,
             &image_config.working_dir,
         )
@@ -163,7 +167,10 @@ impl StageBuild<'_> {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, error).into()
         };
         let engine = &self.builder.engine;
-        let container = self.container(instruction, &command).await.map_err(failed)?;
+        let container = self
+            .create_step_container(instruction, &command)
+            .await
+            .map_err(failed)?;
         let id = container.id.clone();
         self.builder.emit(BuildEvent::Running(id.clone())).await?;
         let containers = engine.containers();
@@ -194,7 +201,7 @@ impl StageBuild<'_> {
         while let Some(chunk) = output.recv().await {
             self.builder.emit(BuildEvent::Output(chunk?.to_vec())).await?;
         }
-        let code = exit.finished().await.ok_or(Failure::Stopping)?;
+        let code = exit.wait_for_exit_code().await.ok_or(Failure::Stopping)?;
         if code != 0 {
             let failure = BuildFailure::Command {
                 file: self.builder.dockerfile_name().to_owned(),
@@ -209,7 +216,7 @@ impl StageBuild<'_> {
         let files = containers.files(&id).await?;
         let (upper, ids) = (
             engine.actions.directory(&id).join("upper"),
-            engine.actions.ids_of(files.container()),
+            engine.actions.id_mapping_of(files.container()),
         );
         let targets = command.mounts.targets();
         let taken = engine.actions.with_images(move |images| {
@@ -224,7 +231,11 @@ impl StageBuild<'_> {
         Ok(layer)
     }
 
-    async fn container(&self, instruction: &Instruction, command: &Command) -> Result<StepContainer, Failure> {
+    async fn create_step_container(
+        &self,
+        instruction: &Instruction,
+        command: &Command,
+    ) -> Result<StepContainer, Failure> {
         let engine = &self.builder.engine;
         let image_config = self.built.draft.config();
         // Omit exposed ports, so that the container is not registered for service discovery.
@@ -234,7 +245,7 @@ impl StageBuild<'_> {
             working_dir: image_config.working_dir.clone(),
             ..ImageConfig::default()
         };
-        let (mounts, caches) = self.mounts(instruction, &command.mounts).await?;
+        let (mounts, caches) = self.prepare_run_mounts(instruction, &command.mounts).await?;
         let mut host_config = HostConfig {
             mounts: Some(mounts),
             ..self.builder.request.host_config.clone()
@@ -245,7 +256,7 @@ impl StageBuild<'_> {
             host_config.network_mode.clone_from(&command.network);
         }
         if let Some(script) = &command.script {
-            let mount = self.script(script)?;
+            let mount = self.create_script_mount(script)?;
             host_config.mounts.get_or_insert_default().push(mount);
         }
         let draft = self.built.draft.clone();
@@ -280,7 +291,7 @@ impl StageBuild<'_> {
     }
 
     /// Writes a script to a file and returns its bind mount.
-    fn script(&self, text: &str) -> Result<berth_wire::docker::Mount, Failure> {
+    fn create_script_mount(&self, text: &str) -> Result<berth_wire::docker::Mount, Failure> {
         use std::os::unix::fs::PermissionsExt;
         let path = self.builder.create_temp_dir("script")?.join("run");
         std::fs::write(&path, text)?;

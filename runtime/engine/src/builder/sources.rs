@@ -33,11 +33,11 @@ impl ResolvedSource {
         };
         let is_directory = metadata.kind() == FileType::Directory;
         let source = if is_directory {
-            root.directory(&real)?
+            root.open_directory(&real)?
                 .map(|directory| CopySource::Contents(directory, CopyFilter::default()))
         } else {
             let name = path.file_name().unwrap_or_default().as_bytes().to_vec();
-            let location = root.parent(&real)?;
+            let location = root.open_parent(&real)?;
             location.map(|(parent, real)| CopySource::File(parent, real, name))
         };
         Ok(source.map(|source| Self {
@@ -71,7 +71,7 @@ pub(super) fn resolve_symlinks(root: &Root, path: &Path) -> Result<PathBuf, Fail
         let Some(link) = root.metadata(&real, false)?.and_then(|found| found.link) else {
             break;
         };
-        real = clean(&real.parent().unwrap_or(Path::new("/")).join(link));
+        real = normalize_path(&real.parent().unwrap_or(Path::new("/")).join(link));
     }
     Ok(real)
 }
@@ -87,7 +87,7 @@ pub(super) fn find(root: &Arc<Root>, pattern: &str) -> Result<Vec<ResolvedSource
 /// before `/./` are stripped.
 pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Option<ResolvedSource>, Failure> {
     let (before, pattern) = pattern.split_once("/./").unwrap_or(("/", pattern));
-    let pivot = clean(&Path::new("/").join(before));
+    let pivot = normalize_path(&Path::new("/").join(before));
     let mut only = Vec::new();
     for path in expand_glob(root, pivot.clone(), pattern, true)? {
         let below = path.strip_prefix(&pivot).unwrap_or(&path);
@@ -95,7 +95,7 @@ pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Optio
             only.push(below.as_os_str().as_bytes().to_vec());
         }
     }
-    let directory = root.directory(&pivot)?.filter(|_| !only.is_empty());
+    let directory = root.open_directory(&pivot)?.filter(|_| !only.is_empty());
     let choice = |only| CopyFilter {
         included: only,
         ..CopyFilter::default()
@@ -111,7 +111,7 @@ pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Optio
 /// Expands a glob pattern under a directory. If `recursive`, `**` matches any number of directories.
 fn expand_glob(root: &Arc<Root>, from: PathBuf, pattern: &str, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     let mut found = vec![from];
-    let parts = clean(&Path::new("/").join(pattern));
+    let parts = normalize_path(&Path::new("/").join(pattern));
     for part in parts.iter().skip(1) {
         let text = part.to_string_lossy();
         if !is_pattern(&text) {
@@ -124,7 +124,7 @@ fn expand_glob(root: &Arc<Root>, from: PathBuf, pattern: &str, recursive: bool) 
         for path in found {
             if recursive && text == "**" {
                 collect_directories(root, path, &mut next)?;
-            } else if let Some(directory) = root.directory(&path)? {
+            } else if let Some(directory) = root.open_directory(&path)? {
                 let names = matching_names(&directory, &text)?;
                 next.extend(names.into_iter().map(|name| path.join(name)));
             }
@@ -141,7 +141,7 @@ fn collect_directories(root: &Arc<Root>, path: PathBuf, found: &mut Vec<PathBuf>
         let is_directory = root
             .metadata(&path, false)?
             .is_some_and(|found| found.kind() == FileType::Directory);
-        if let Some(directory) = root.directory(&path)?.filter(|_| is_directory) {
+        if let Some(directory) = root.open_directory(&path)?.filter(|_| is_directory) {
             let names = matching_names(&directory, "*")?;
             pending.extend(names.into_iter().rev().map(|name| path.join(name)));
             found.push(path);
@@ -165,7 +165,7 @@ fn unescape(name: &[u8]) -> Vec<u8> {
 }
 
 /// An absolute path without `.` and `..`.
-pub(super) fn clean(path: &Path) -> PathBuf {
+pub(super) fn normalize_path(path: &Path) -> PathBuf {
     let mut done = PathBuf::from("/");
     for part in path.components() {
         match part {

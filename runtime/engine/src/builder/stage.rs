@@ -9,7 +9,7 @@ use berth_images::{
 };
 use berth_wire::docker::{ImageConfig, Words};
 
-use super::copy::user_of;
+use super::copy::resolve_image_user;
 use super::copy_plan::CopyPlan;
 use super::run::Command;
 use super::{BuildEvent, Builder, BuiltStage};
@@ -74,7 +74,7 @@ impl<'a> StageBuild<'a> {
     }
 
     /// Takes the base image's `ONBUILD` triggers.
-    pub(super) fn triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
+    pub(super) fn take_onbuild_triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
         let triggers = self.built.draft.take_triggers();
         // Triggers have no line in this Dockerfile, so report the `FROM` line.
         let line = self.builder.stages.all[self.index].from.line;
@@ -87,12 +87,12 @@ impl<'a> StageBuild<'a> {
             .map_err(|error| BuildFailure::Dockerfile(self.builder.dockerfile_name().to_owned(), error))?)
     }
 
-    fn failed(&self, instruction: &Instruction, reason: impl ToString) -> Failure {
+    fn instruction_error(&self, instruction: &Instruction, reason: impl ToString) -> Failure {
         BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
     }
 
     /// The `ARG` and `ENV` variables available for expansion.
-    pub(super) fn scope(&self) -> Vec<String> {
+    pub(super) fn variables_in_scope(&self) -> Vec<String> {
         [self.variables.stage_args(), self.built.draft.config().env.as_slice()].concat()
     }
 
@@ -136,7 +136,7 @@ impl<'a> StageBuild<'a> {
             StepAction::Directory(path, user) => {
                 let create = move || {
                     actions.modify_build_rootfs(&draft, |root| {
-                        root.create_dir_all(&path, user_of(root, &user)?)?;
+                        root.create_dir_all(&path, resolve_image_user(root, &user)?)?;
                         Ok(None)
                     })
                 };
@@ -147,7 +147,7 @@ impl<'a> StageBuild<'a> {
                 self.builder.engine.actions.blocking(copy).await?
             }
         };
-        let (unknown, layer) = done.map_err(|error| self.failed(instruction, error))?;
+        let (unknown, layer) = done.map_err(|error| self.instruction_error(instruction, error))?;
         if let Some(unknown) = unknown {
             let (file, line) = (self.builder.dockerfile_name(), instruction.line);
             let note = format!("[Warning] {file}:{line}: {instruction}: {unknown}; using root instead");
@@ -168,9 +168,9 @@ impl<'a> StageBuild<'a> {
                 StepAction::ConfigOnly
             }
             Keyword::Run => {
-                let mut command = self.command(instruction)?;
+                let mut command = self.resolve_run_command(instruction)?;
                 let digests = self.mounted_digests(instruction, command.mounts()).await;
-                command.add_to_key(&digests.map_err(|error| self.failed(instruction, error))?);
+                command.add_to_key(&digests.map_err(|error| self.instruction_error(instruction, error))?);
                 created_by = command.created_by().to_owned();
                 StepAction::Run(Box::new(command))
             }
@@ -182,11 +182,11 @@ impl<'a> StageBuild<'a> {
             Keyword::Shell => {
                 let shell = instruction.json_arguments().filter(|shell| !shell.is_empty());
                 let reason = "requires the arguments to be in JSON form";
-                config.shell = Some(shell.ok_or_else(|| self.failed(instruction, reason))?);
+                config.shell = Some(shell.ok_or_else(|| self.instruction_error(instruction, reason))?);
                 StepAction::ConfigOnly
             }
             Keyword::Workdir => {
-                self.change(&mut config, &text, instruction)?;
+                self.apply_config_instruction(&mut config, &text, instruction)?;
                 StepAction::Directory(PathBuf::from(&config.working_dir), config.user.clone())
             }
             Keyword::Cmd | Keyword::Entrypoint => {
@@ -196,12 +196,12 @@ impl<'a> StageBuild<'a> {
             Keyword::OnBuild => {
                 let documents = instruction.heredocs.iter().map(HereDocument::to_string);
                 let text = text + &documents.collect::<String>();
-                self.change(&mut config, &text, instruction)?;
+                self.apply_config_instruction(&mut config, &text, instruction)?;
                 StepAction::ConfigOnly
             }
             Keyword::Env => {
                 let args = self.split_args(instruction)?;
-                self.change(&mut config, &text, instruction)?;
+                self.apply_config_instruction(&mut config, &text, instruction)?;
                 self.variables.shadow_by_env(&args);
                 StepAction::ConfigOnly
             }
@@ -211,11 +211,11 @@ impl<'a> StageBuild<'a> {
             | Keyword::StopSignal
             | Keyword::User
             | Keyword::Volume => {
-                self.change(&mut config, &text, instruction)?;
+                self.apply_config_instruction(&mut config, &text, instruction)?;
                 StepAction::ConfigOnly
             }
             Keyword::From => {
-                return Err(self.failed(instruction, "FROM is not allowed as an ONBUILD trigger"));
+                return Err(self.instruction_error(instruction, "FROM is not allowed as an ONBUILD trigger"));
             }
         };
         Ok(Step {
@@ -226,8 +226,12 @@ impl<'a> StageBuild<'a> {
     }
 
     fn split_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
-        let args = shell_split(&instruction.arguments, &self.scope(), self.builder.stages.escape);
-        args.map_err(|reason| self.failed(instruction, reason))
+        let args = shell_split(
+            &instruction.arguments,
+            &self.variables_in_scope(),
+            self.builder.stages.escape,
+        );
+        args.map_err(|reason| self.instruction_error(instruction, reason))
     }
 
     /// Warns if an instruction's arguments expand to nothing.
@@ -248,7 +252,7 @@ impl<'a> StageBuild<'a> {
             shell.pop();
             config.cmd = Some(Words(shell));
         } else {
-            self.change(config, text, instruction)?;
+            self.apply_config_instruction(config, text, instruction)?;
         }
         if instruction.keyword == Keyword::Cmd {
             self.has_command = true;
@@ -258,9 +262,14 @@ impl<'a> StageBuild<'a> {
         Ok(())
     }
 
-    fn change(&self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
+    fn apply_config_instruction(
+        &self,
+        config: &mut ImageConfig,
+        text: &str,
+        instruction: &Instruction,
+    ) -> Result<(), Failure> {
         let changed = change_config(config, text, self.variables.stage_args(), self.builder.stages.escape);
-        changed.map_err(|error| self.failed(instruction, error))
+        changed.map_err(|error| self.instruction_error(instruction, error))
     }
 
     /// Wraps a command line in the image's `SHELL`.

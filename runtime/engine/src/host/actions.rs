@@ -39,7 +39,7 @@ use crate::host::dns::Resolvers;
 use crate::host::logs::{LogTarget, forward_log};
 use crate::host::relays::Relays;
 use crate::host::rootfs_locks::RootfsLocks;
-use crate::host::roots::Roots;
+use crate::host::roots::RootfsMounts;
 use crate::host::service_links::ServiceLinks;
 use crate::host::start_priority::StartTracker;
 use crate::host::volumes::Volumes;
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(crate) users: Option<UserRemap>,
     pub(crate) volumes: Volumes,
     pub(crate) views: RootfsLocks,
-    pub(crate) roots: Roots,
+    pub(crate) roots: RootfsMounts,
     pub(crate) starts: Arc<StartTracker>,
     pub(crate) init: InitProgram,
     pub(crate) facts: Arc<HostFeatures>,
@@ -102,11 +102,11 @@ pub(crate) struct Shared {
 }
 
 /// Docker's warning when the host does not support block I/O weight.
-pub(crate) const NO_IO_WEIGHT: &str =
+pub(crate) const IO_WEIGHT_UNSUPPORTED_WARNING: &str =
     "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.";
 
 /// Docker's warning for a kernel memory limit, which kernels no longer support.
-pub(crate) const NO_KERNEL_MEMORY: &str =
+pub(crate) const KERNEL_MEMORY_DEPRECATED_WARNING: &str =
     "Specifying a kernel memory limit is deprecated and will be removed in a future release.";
 
 impl Shared {
@@ -143,24 +143,24 @@ impl Actions {
     ) -> Result<ResolvedRequest, PlanError> {
         let facts = self.shared.current_host_info();
         let spec = berth_plan::resolve_with(request, image, id, name, &facts, given)?;
-        let mut config = merge::config(request, image, id);
+        let mut config = merge::merge_config(request, image, id);
         if config.hostname.is_empty() {
             config.hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         }
-        let mut host_config = merge::host_config(request);
+        let mut host_config = merge::host_config_with_defaults(request);
         let mut warnings = Vec::new();
         if spec.network == Network::Host && !host_config.port_bindings.is_empty() {
             warnings.push("Published ports are discarded when using host network mode".to_owned());
         }
         if host_config.kernel_memory != 0 {
-            warnings.push(NO_KERNEL_MEMORY.to_owned());
+            warnings.push(KERNEL_MEMORY_DEPRECATED_WARNING.to_owned());
         }
         if host_config.oom_kill_disable == Some(true) && host_config.memory == 0 {
             warnings.push("OOM killer is disabled for the container, but no memory limit is set, this can result in the system running out of resources.".to_owned());
         }
         if host_config.blkio_weight != 0 && facts.io_weight.is_none() {
             host_config.blkio_weight = 0;
-            warnings.push(NO_IO_WEIGHT.to_owned());
+            warnings.push(IO_WEIGHT_UNSUPPORTED_WARNING.to_owned());
         }
         let unknown = berth_plan::unknown_syscalls(&spec, &facts);
         if !unknown.is_empty() {
@@ -222,7 +222,7 @@ impl Actions {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(Duration::from_millis(milliseconds)).await;
-            report(&inputs, Input::RestartDue { id, number }).await;
+            send_to_event_loop(&inputs, Input::RestartDue { id, number }).await;
         });
     }
 
@@ -231,7 +231,7 @@ impl Actions {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RESTART_REGISTRATION_GRACE).await;
-            report(&inputs, Input::ReturnOverdue { id, exits }).await;
+            send_to_event_loop(&inputs, Input::ReturnOverdue { id, exits }).await;
         });
     }
 
@@ -240,16 +240,16 @@ impl Actions {
         let inputs = self.shared.inputs.clone();
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RECORD_FLUSH_DELAY).await;
-            report(&inputs, Input::RecordsDue).await;
+            send_to_event_loop(&inputs, Input::RecordsDue).await;
         });
     }
 
     /// Sends `GraceOver` when the stop timeout expires.
-    pub(crate) fn arm_grace(&self, id: &str, number: u64, seconds: u64) {
+    pub(crate) fn arm_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
-            report(&inputs, Input::GraceOver { id, number }).await;
+            send_to_event_loop(&inputs, Input::GraceOver { id, number }).await;
         });
     }
 
@@ -261,10 +261,10 @@ impl Actions {
     }
 
     /// Tells the keeper to discard a process's exit status, now or when it exits.
-    pub(crate) fn forget(&self, id: &str) {
+    pub(crate) fn discard_exit_status(&self, id: &str) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
-            if let Err(error) = shared.launcher.forget(&id) {
+            if let Err(error) = shared.launcher.forget_container(&id) {
                 tracing::debug!(id, %error, "cannot drop the process from the keeper");
             }
         });
@@ -311,14 +311,14 @@ impl Actions {
     }
 }
 
-async fn report(inputs: &mpsc::WeakSender<Input>, input: Input) {
+async fn send_to_event_loop(inputs: &mpsc::WeakSender<Input>, input: Input) {
     if let Some(inputs) = inputs.upgrade() {
         drop(inputs.send(input).await);
     }
 }
 
 impl Actions {
-    pub(crate) fn send_log(&self, container: &Arc<Container>, run: watch::Receiver<RunState>) {
+    pub(crate) fn start_log_forwarding(&self, container: &Arc<Container>, run: watch::Receiver<RunState>) {
         if LogTarget::for_container(container).is_some() {
             let log = self.paths(&container.id).log.into();
             self.shared.runtime.spawn(forward_log(Arc::clone(container), log, run));

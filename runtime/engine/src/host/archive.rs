@@ -25,7 +25,7 @@ type ManagedFiles = (Root, Vec<(String, &'static str)>);
 
 /// A container locked for file access: it cannot be started or removed.
 #[derive(Debug)]
-pub(crate) struct HeldContainer {
+pub(crate) struct LockedContainer {
     pub(crate) container: Arc<Container>,
     /// The root of the init process, if the container is running.
     pub(crate) root: Option<Arc<Root>>,
@@ -56,7 +56,7 @@ pub(crate) struct PathInContainer {
 
 impl Actions {
     /// Resolves a container path to the root that holds it.
-    pub(crate) fn resolve_path(&self, held: &HeldContainer, requested: &str) -> Result<PathInContainer, Failure> {
+    pub(crate) fn resolve_path(&self, held: &LockedContainer, requested: &str) -> Result<PathInContainer, Failure> {
         let container = &held.container;
         let (path, follow, archive_name) = parse_path(requested);
         let parent = path.parent().unwrap_or(&path).to_owned();
@@ -89,7 +89,7 @@ impl Actions {
             archive_name,
             requested: requested.to_owned(),
             container: container.id.clone(),
-            ids: self.ids_of(container),
+            ids: self.id_mapping_of(container),
             managed,
         })
     }
@@ -111,7 +111,7 @@ impl Actions {
         if files.is_empty() {
             return Ok(None);
         }
-        Ok(Some((Root::at(&directory)?, files)))
+        Ok(Some((Root::from_host_path(&directory)?, files)))
     }
 
     /// Returns an error if the path is on a read-only mount or rootfs.
@@ -125,7 +125,7 @@ impl Actions {
     }
 
     /// The container's root directory; includes its mounts while it is running.
-    pub(crate) fn root_of(&self, held: &HeldContainer) -> Result<Arc<Root>, Failure> {
+    pub(crate) fn root_of(&self, held: &LockedContainer) -> Result<Arc<Root>, Failure> {
         match &held.root {
             Some(root) => Ok(Arc::clone(root)),
             None => held.view.root(|| self.mount_root(&held.container)),
@@ -133,7 +133,7 @@ impl Actions {
     }
 
     /// The user and group that a container's command runs as; none for root.
-    pub(crate) fn account_of(&self, held: &HeldContainer) -> Result<Option<(u32, u32)>, Failure> {
+    pub(crate) fn container_uid_gid(&self, held: &LockedContainer) -> Result<Option<(u32, u32)>, Failure> {
         let container = &held.container;
         if container.spec.user.is_empty() {
             return Ok(None);
@@ -146,14 +146,14 @@ impl Actions {
     /// The root directory of a running container.
     pub(crate) fn root_of_process(&self, container: &Container) -> Result<Root, Failure> {
         let pid = u32::try_from(container.run.pid).unwrap_or_default();
-        let root = Root::of_process(pid)?;
+        let root = Root::from_pid(pid)?;
         self.check_running(&container.id)?;
         Ok(root)
     }
 
     /// Writes the container's rootfs as a tar archive, excluding mounts. `root` comes from [`Actions::root_of`].
-    pub(crate) fn export(&self, held: &HeldContainer, root: &Root, writer: &mut dyn Write) -> Result<(), Failure> {
-        let Some(directory) = root.directory(Path::new("/"))? else {
+    pub(crate) fn export(&self, held: &LockedContainer, root: &Root, writer: &mut dyn Write) -> Result<(), Failure> {
+        let Some(directory) = root.open_directory(Path::new("/"))? else {
             return Err(Failure::NoSuchContainer(held.container.id.clone()));
         };
         let excluded: &[&[u8]] = &[b"sbin/.berth-init"];
@@ -162,7 +162,7 @@ impl Actions {
             b"",
             PackMode::OneFileSystem,
             excluded,
-            self.ids_of(&held.container),
+            self.id_mapping_of(&held.container),
             writer,
         )?;
         Ok(berth_images::end_archive(writer)?)
@@ -187,7 +187,7 @@ fn parse_path(requested: &str) -> (PathBuf, bool, String) {
 }
 
 impl PathInContainer {
-    fn missing(&self) -> Failure {
+    fn not_found_error(&self) -> Failure {
         Failure::NoSuchThing(format!(
             "Could not find the file {} in container {}",
             self.requested, self.container
@@ -196,7 +196,7 @@ impl PathInContainer {
 
     fn metadata(&self) -> Result<PathMetadata, Failure> {
         let found = self.root.metadata(&self.path, self.follow)?;
-        found.ok_or_else(|| self.missing())
+        found.ok_or_else(|| self.not_found_error())
     }
 
     /// Stats the path, in Docker's format.
@@ -228,14 +228,20 @@ impl PathInContainer {
     /// Writes the file or directory as a tar archive.
     pub(crate) fn pack(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         if self.metadata()?.kind() == FileType::Directory {
-            let directory = self.root.directory(&self.path)?.ok_or_else(|| self.missing())?;
+            let directory = self
+                .root
+                .open_directory(&self.path)?
+                .ok_or_else(|| self.not_found_error())?;
             let managed = self.managed.iter().flat_map(|(_, files)| files);
             let skip: Vec<&[u8]> = managed.map(|(relative, _)| relative.as_bytes()).collect();
             let archive_name = self.archive_name.as_bytes();
             berth_images::pack_directory(directory, archive_name, PackMode::Everything, &skip, self.ids, writer)?;
             self.pack_managed_files(writer)?;
         } else {
-            let (parent, name) = self.root.parent(&self.path)?.ok_or_else(|| self.missing())?;
+            let (parent, name) = self
+                .root
+                .open_parent(&self.path)?
+                .ok_or_else(|| self.not_found_error())?;
             let options = (PackMode::Everything, self.ids);
             berth_images::pack_file(&parent, &name, self.archive_name.as_bytes(), options, writer)?;
         }
@@ -248,7 +254,7 @@ impl PathInContainer {
             return Ok(());
         };
         for (relative, name) in files {
-            if let Some((directory, name)) = root.parent(&Path::new("/").join(name))? {
+            if let Some((directory, name)) = root.open_parent(&Path::new("/").join(name))? {
                 let archive_name = format!("{}/{relative}", self.archive_name);
                 let options = (PackMode::Everything, self.ids);
                 berth_images::pack_file(&directory, &name, archive_name.as_bytes(), options, writer)?;
@@ -263,11 +269,17 @@ impl PathInContainer {
             ids: self.ids,
             ..options
         };
-        let found = self.root.metadata(&self.path, true)?.ok_or_else(|| self.missing())?;
+        let found = self
+            .root
+            .metadata(&self.path, true)?
+            .ok_or_else(|| self.not_found_error())?;
         if found.kind() != FileType::Directory {
             return Err(Failure::NotADirectory);
         }
-        let directory: OwnedFd = self.root.directory(&self.path)?.ok_or_else(|| self.missing())?;
+        let directory: OwnedFd = self
+            .root
+            .open_directory(&self.path)?
+            .ok_or_else(|| self.not_found_error())?;
         berth_images::extract(archive, directory, options).map_err(|error| {
             if let berth_images::ArchiveError::Write { source, .. } = &error
                 && is_read_only(source)

@@ -53,7 +53,11 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
 ///
 /// # Errors
 /// The first conflicting resource and the engine that holds it.
-pub(crate) fn check(own: &HostResources, keeper_dir: &Path, keepers: &[RunningKeeper]) -> Result<(), EngineError> {
+pub(crate) fn check_resource_conflicts(
+    own: &HostResources,
+    keeper_dir: &Path,
+    keepers: &[RunningKeeper],
+) -> Result<(), EngineError> {
     for keeper in keepers {
         let directory = keeper.path_in_root(keeper.directory());
         if is_same_file(&directory, keeper_dir) || keeper.has_deleted_socket_in(keeper_dir) {
@@ -113,7 +117,7 @@ fn resources_of(keeper: &RunningKeeper, directory: &Path) -> HostResources {
 
 /// Directory locks held for the engine's lifetime.
 #[derive(Debug)]
-pub(crate) struct Claims {
+pub(crate) struct EngineDirectoryLocks {
     data: DirectoryLock,
     run_dir: PathBuf,
     keeper: DirectoryLock,
@@ -121,7 +125,7 @@ pub(crate) struct Claims {
     written: Mutex<Vec<(&'static str, Vec<u8>)>>,
 }
 
-impl Claims {
+impl EngineDirectoryLocks {
     /// Locks the keeper's directory, creating it if needed.
     ///
     /// # Errors
@@ -171,13 +175,13 @@ impl Claims {
     ///
     /// # Errors
     /// If another engine took the lock first, or on I/O errors.
-    pub(crate) fn renew(&self) -> Result<bool, EngineError> {
+    pub(crate) fn recreate_if_deleted(&self) -> Result<bool, EngineError> {
         create_run_directories(&self.run_dir, self.keeper.directory())?;
-        let is_new = self.keeper.renew()?;
+        let is_new = self.keeper.relock_if_deleted()?;
         if is_new {
             self.write_files()?;
         }
-        Ok(self.data.renew()? || is_new)
+        Ok(self.data.relock_if_deleted()? || is_new)
     }
 }
 

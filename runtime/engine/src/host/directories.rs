@@ -61,7 +61,7 @@ impl Directories {
     /// # Errors
     /// On I/O errors.
     pub(crate) fn hide(&self, id: &str) -> io::Result<()> {
-        with_retries(|| match fs::rename(self.path_of(id), self.hidden(id)) {
+        with_retries(|| match fs::rename(self.path_of(id), self.hidden_path(id)) {
             // A container that never started has no directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
@@ -74,7 +74,7 @@ impl Directories {
     /// On I/O errors.
     pub(crate) fn free_id(&self, id: &str) -> io::Result<Option<String>> {
         let name = format!("{id}-{}", super::random::new_id());
-        match fs::rename(self.hidden(id), self.hidden(&name)) {
+        match fs::rename(self.hidden_path(id), self.hidden_path(&name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             renamed => renamed?,
         }
@@ -87,7 +87,7 @@ impl Directories {
     /// # Errors
     /// On I/O errors.
     pub(crate) fn erase(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
-        let hidden = self.hidden(id);
+        let hidden = self.hidden_path(id);
         with_retries(|| {
             if keep_tombstone {
                 empty_directory(&hidden)
@@ -136,7 +136,7 @@ impl Directories {
         Some(copy).filter(|(container, _)| container.id == id)
     }
 
-    fn hidden(&self, id: &str) -> PathBuf {
+    fn hidden_path(&self, id: &str) -> PathBuf {
         self.root.join(format!("{HIDDEN_PREFIX}{id}"))
     }
 }

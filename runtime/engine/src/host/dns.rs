@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use berth_dns::{HostServers, ServiceNames};
+use berth_dns::{HostServers, ServiceNameResolver};
 use berth_exec::DnsSockets;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ pub(crate) struct Resolvers {
     runtime: Runtime,
     table: watch::Sender<NameTable>,
     running: Mutex<BTreeMap<String, AbortHandle>>,
-    names: Option<Arc<dyn ServiceNames>>,
+    names: Option<Arc<dyn ServiceNameResolver>>,
     servers: Arc<HostServers>,
     round_robin: Arc<RoundRobin>,
     bridge_resolver_address: OnceLock<IpAddr>,
@@ -37,7 +37,7 @@ pub(crate) struct Resolvers {
 }
 
 impl Resolvers {
-    pub(crate) fn new(runtime: Runtime, names: Option<Arc<dyn ServiceNames>>) -> Self {
+    pub(crate) fn new(runtime: Runtime, names: Option<Arc<dyn ServiceNameResolver>>) -> Self {
         Self {
             runtime,
             table: watch::Sender::default(),
@@ -115,7 +115,7 @@ impl Resolvers {
     }
 
     /// Whether a container has a running resolver.
-    pub(crate) fn serves(&self, container: &str) -> bool {
+    pub(crate) fn has_resolver(&self, container: &str) -> bool {
         self.running().contains_key(container)
     }
 

@@ -47,7 +47,7 @@ impl DirectoryLock {
     }
 
     /// Retakes the lock if the lock file was deleted, and returns whether it was.
-    pub(crate) fn renew(&self) -> Result<bool, EngineError> {
+    pub(crate) fn relock_if_deleted(&self) -> Result<bool, EngineError> {
         let mut file = lock_unpoisoned(&self.file);
         let path = self.directory.join(LOCK_FILE);
         let file_id = |found: fs::Metadata| (found.dev(), found.ino());
@@ -165,14 +165,17 @@ mod tests {
     fn deleted_lock_file_is_recreated() {
         let temp_dir = tempfile::tempdir().unwrap();
         let lock = DirectoryLock::take(temp_dir.path()).unwrap();
-        assert!(!lock.renew().unwrap());
+        assert!(!lock.relock_if_deleted().unwrap());
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
-        assert!(lock.renew().unwrap());
-        assert!(is_locked(temp_dir.path()) && !lock.renew().unwrap());
+        assert!(lock.relock_if_deleted().unwrap());
+        assert!(is_locked(temp_dir.path()) && !lock.relock_if_deleted().unwrap());
         // Another engine takes the lock first.
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         let other = DirectoryLock::take(temp_dir.path()).unwrap();
-        assert!(matches!(lock.renew(), Err(EngineError::DirectoryInUse { .. })));
+        assert!(matches!(
+            lock.relock_if_deleted(),
+            Err(EngineError::DirectoryInUse { .. })
+        ));
         drop(other);
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::model::clock;
 use crate::model::container::RunState;
-pub use attributes::details;
+pub use attributes::log_details_prefix;
 use files::{LogFiles, LogPosition, ReadOutcome, Start};
 pub(crate) use forward::forward_log;
 pub(crate) use target::LogTarget;
@@ -56,7 +56,7 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    fn start(&self) -> Start {
+    fn start_position(&self) -> Start {
         match (self.tail, self.since) {
             (Some(lines), _) => Start::Tail(lines),
             (None, Some(time)) => Start::Since(time),
@@ -95,7 +95,7 @@ pub(crate) fn read(
     options: LogOptions,
     run: watch::Receiver<RunState>,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
-    read_from(options.start(), path, options, run)
+    read_from(options.start_position(), path, options, run)
 }
 
 fn read_from<T: From<Batch> + Send + 'static>(
@@ -106,7 +106,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
 ) -> mpsc::Receiver<io::Result<T>> {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
     tokio::spawn(async move {
-        if let Err(error) = pump(start, path, options, run, &sender).await {
+        if let Err(error) = stream_log_batches(start, path, options, run, &sender).await {
             // The client may have disconnected.
             let _ = sender.send(Err(error)).await;
         }
@@ -114,7 +114,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
     receiver
 }
 
-async fn pump<T: From<Batch>>(
+async fn stream_log_batches<T: From<Batch>>(
     start: Start,
     path: PathBuf,
     options: LogOptions,

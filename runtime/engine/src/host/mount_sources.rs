@@ -26,12 +26,12 @@ pub(crate) fn open_mount_source(
     let rest = path.strip_prefix(&mount.target).unwrap_or(path);
     let rest = Path::new("/").join(rest);
     let root = match &mount.source {
-        MountSource::Host { path, .. } if path.is_dir() => Root::at(path)?,
-        MountSource::Volume(volume) if volumes.data(&volume.name).is_dir() => {
+        MountSource::Host { path, .. } if path.is_dir() => Root::from_host_path(path)?,
+        MountSource::Volume(volume) if volumes.data_dir(&volume.name).is_dir() => {
             // An open descriptor stays usable after the volume is unmounted.
             let holder = new_id();
             volumes.acquire(&volume.name, &holder)?;
-            let root = Root::at(&volumes.data(&volume.name));
+            let root = Root::from_host_path(&volumes.data_dir(&volume.name));
             volumes.release(&holder);
             root?
         }

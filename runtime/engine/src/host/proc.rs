@@ -37,7 +37,7 @@ pub(crate) fn share_network(one: i64, other: i64) -> bool {
 }
 
 /// Host data needed to list processes. User names come from the host, as in Docker.
-pub(crate) async fn host(memory: u64, now: i64) -> Host {
+pub(crate) async fn read_host_info(memory: u64, now: i64) -> Host {
     let text = |path: &'static str| async move { tokio::fs::read_to_string(path).await.unwrap_or_default() };
     Host::new(&text("/proc/stat").await, &text("/etc/passwd").await, memory, now)
 }

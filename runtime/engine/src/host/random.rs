@@ -1,6 +1,6 @@
 //! Random bytes and IDs from `getrandom`.
 
-use crate::model::names::id_from;
+use crate::model::names::id_from_random_bytes;
 
 /// 32 random bytes.
 pub(crate) fn random_bytes() -> [u8; 32] {
@@ -15,5 +15,5 @@ pub(crate) fn random_bytes() -> [u8; 32] {
 
 /// A new random ID.
 pub(crate) fn new_id() -> String {
-    id_from(&random_bytes())
+    id_from_random_bytes(&random_bytes())
 }

@@ -9,12 +9,12 @@ use berth_exec::NetworkRepairState;
 use berth_wire::failure::chain;
 
 use crate::host::actions::Shared;
-use crate::host::claims::Claims;
+use crate::host::claims::EngineDirectoryLocks;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Spawns the reconcile thread, which runs until the engine is dropped.
-pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<Claims>) -> io::Result<()> {
+pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<EngineDirectoryLocks>) -> io::Result<()> {
     let (shared, claims) = (Arc::downgrade(shared), Arc::downgrade(claims));
     thread::Builder::new()
         .name("upkeep".to_owned())
@@ -22,7 +22,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<Claims>) -> io::Result<()
         .map(drop)
 }
 
-fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<Claims>) {
+fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<EngineDirectoryLocks>) {
     let mut last = NetworkRepairState::default();
     let mut last_error = String::new();
     while let Some(shared) = shared.upgrade() {
@@ -36,8 +36,8 @@ fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<Claims>) {
 }
 
 /// Recreates deleted directories, logging a repeated error only once.
-fn renew(claims: &Claims, last_error: &mut String) {
-    match claims.renew() {
+fn renew(claims: &EngineDirectoryLocks, last_error: &mut String) {
+    match claims.recreate_if_deleted() {
         Ok(true) => tracing::warn!("directories of the engine were deleted and have been recreated"),
         Ok(false) => last_error.clear(),
         Err(error) => {

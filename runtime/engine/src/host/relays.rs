@@ -76,7 +76,7 @@ impl Relays {
     }
 
     /// Stops a container's relay if it forwards to this address.
-    pub(crate) fn leave(&self, container: &str, address: Ipv4Addr) {
+    pub(crate) fn stop_if_forwarding_to(&self, container: &str, address: Ipv4Addr) {
         let is_target = self
             .running()
             .get(container)

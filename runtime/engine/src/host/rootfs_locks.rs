@@ -97,7 +97,7 @@ mod tests {
     async fn readers_share_a_root_and_block_a_start() {
         let locks = RootfsLocks::default();
         let (one, two) = (locks.lock_shared("a").await, locks.lock_shared("a").await);
-        let open = || Root::at(std::path::Path::new("/"));
+        let open = || Root::from_host_path(std::path::Path::new("/"));
         let root = one.root(open).unwrap();
         assert!(Arc::ptr_eq(&root, &two.root(open).unwrap()), "one mount");
         assert!(!one.has_waiting_writer());

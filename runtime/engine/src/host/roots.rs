@@ -12,7 +12,7 @@ use tokio::runtime::Handle as Runtime;
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct Roots(Arc<Shared>);
+pub(crate) struct RootfsMounts(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -31,7 +31,7 @@ struct OpenRoots {
     closing: Option<String>,
 }
 
-impl Roots {
+impl RootfsMounts {
     /// Keeps a running container's rootfs open.
     pub(crate) fn hold(&self, id: &str, root: Root) {
         self.0.open_roots().running.insert(id.to_owned(), root);
@@ -139,7 +139,7 @@ mod tests {
         }
 
         /// Whether the layers are not mounted.
-        fn are_free(&self) -> bool {
+        fn are_unmounted(&self) -> bool {
             let at = |name| self.at(name).display().to_string();
             let options = format!(
                 "lowerdir={},upperdir={},workdir={},index=on",
@@ -173,15 +173,15 @@ mod tests {
 
     #[tokio::test]
     async fn rootfs_is_closed_shortly_after_exit() {
-        let (layers, roots) = (Layers::new(), Roots::default());
+        let (layers, roots) = (Layers::new(), RootfsMounts::default());
         roots.hold("a", layers.root());
         roots.schedule_close("b", &Runtime::current());
         tokio::time::sleep(CLOSE_DELAY * 2).await;
-        assert!(!layers.are_free(), "a running container's rootfs was closed");
+        assert!(!layers.are_unmounted(), "a running container's rootfs was closed");
         roots.schedule_close("a", &Runtime::current());
-        assert!(!layers.are_free(), "the rootfs was closed synchronously");
+        assert!(!layers.are_unmounted(), "the rootfs was closed synchronously");
         let exited = Instant::now();
-        while !layers.are_free() {
+        while !layers.are_unmounted() {
             assert!(exited.elapsed() < CLOSE_DELAY * 20, "the rootfs was never closed");
             tokio::time::sleep(CLOSE_DELAY / 20).await;
         }
@@ -189,7 +189,7 @@ mod tests {
 
     #[tokio::test]
     async fn close_releases_rootfs_immediately() {
-        let (layers, roots) = (Layers::new(), Roots::default());
+        let (layers, roots) = (Layers::new(), RootfsMounts::default());
         for has_exited in [false, true] {
             roots.hold("a", layers.root());
             if has_exited {
@@ -197,6 +197,6 @@ mod tests {
             }
             roots.close("a");
         }
-        assert!(layers.are_free());
+        assert!(layers.are_unmounted());
     }
 }

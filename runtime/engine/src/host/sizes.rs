@@ -12,7 +12,7 @@ const MAX_DEPTH: usize = 512;
 
 /// Total size of the files under a directory, counting hard links once. Skips files deleted concurrently and
 /// never follows symlinks, even if one is swapped in during the walk.
-pub(crate) fn size(root: &Path) -> u64 {
+pub(crate) fn directory_size(root: &Path) -> u64 {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(root) = openat(CWD, root, flags, Mode::empty()) else {
         return 0;
@@ -58,8 +58,8 @@ mod tests {
         std::fs::hard_link(path("a/file"), path("same")).expect("linked");
         std::fs::write(path("other"), [0; 10]).expect("written");
         std::os::unix::fs::symlink("/", path("link")).expect("linked");
-        assert_eq!(size(temp_dir.path()), 100 + 10 + 1);
-        assert_eq!(size(&path("nothing")), 0);
+        assert_eq!(directory_size(temp_dir.path()), 100 + 10 + 1);
+        assert_eq!(directory_size(&path("nothing")), 0);
     }
 
     /// Another thread keeps swapping a directory with a symlink.
@@ -82,7 +82,7 @@ mod tests {
                     rustix::fs::renameat_with(CWD, one, CWD, other, exchange).expect("exchanged");
                 }
             });
-            let sizes: Vec<u64> = (0..ROUNDS).map(|_| size(&path("root"))).collect();
+            let sizes: Vec<u64> = (0..ROUNDS).map(|_| directory_size(&path("root"))).collect();
             stop.store(true, std::sync::atomic::Ordering::Relaxed);
             // The link's own length, once or, when it is met under both names, twice.
             assert!(

@@ -13,7 +13,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_RATIO: u32 = 2;
 
 /// How long a pause lingers after a call, since `start` usually follows `create`.
-const LINGER: Duration = Duration::from_millis(2);
+const PAUSE_EXTENSION: Duration = Duration::from_millis(2);
 
 /// Tracks container starts in progress and the pause budget of background work.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Drop for StartGuard<'_> {
         let now = Instant::now();
         state.advance(now);
         state.in_progress -= 1;
-        state.linger_until = now + LINGER;
+        state.linger_until = now + PAUSE_EXTENSION;
         state.advance(now);
         if state.in_progress == 0 {
             self.0.finished.notify_all();

@@ -42,20 +42,20 @@ pub(crate) fn sample(usage: Usage, container: &Container) -> Sample {
     let own_network = container.spec.network != Network::Host;
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let networks = if own_network && container.run.pid > 0 {
-        interfaces(&text(&format!("/proc/{}/net/dev", container.run.pid)))
+        parse_net_dev(&text(&format!("/proc/{}/net/dev", container.run.pid)))
     } else {
         BTreeMap::new()
     };
     Sample {
         read: clock::now(),
         usage,
-        host_cpu: host_cpu(&text("/proc/stat")),
+        host_cpu: parse_host_cpu_time(&text("/proc/stat")),
         networks,
     }
 }
 
 /// The first line of `/proc/stat`, in nanoseconds.
-fn host_cpu(text: &str) -> u64 {
+fn parse_host_cpu_time(text: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix("cpu "));
     let columns = line.unwrap_or_default().split_whitespace().take(CPU_COLUMNS);
     let ticks = columns.filter_map(|column| column.parse::<u64>().ok());
@@ -63,7 +63,7 @@ fn host_cpu(text: &str) -> u64 {
 }
 
 /// `/proc/PID/net/dev` without the loopback.
-fn interfaces(text: &str) -> BTreeMap<String, NetworkStats> {
+fn parse_net_dev(text: &str) -> BTreeMap<String, NetworkStats> {
     let interface = |line: &str| {
         let (name, numbers) = line.split_once(':')?;
         let numbers: Vec<u64> = numbers
@@ -95,7 +95,7 @@ mod tests {
         let dev = "Inter-|   Receive                                                |  Transmit\n \
             face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop\n    \
             lo: 1 1 1 1 0 0 0 0 1 1 1 1 0 0 0 0\n  eth0: 796 10 2 3 0 0 0 0 560 8 4 5 0 0 0 0\n";
-        let found = interfaces(dev);
+        let found = parse_net_dev(dev);
         assert_eq!(found.len(), 1);
         let eth0 = &found["eth0"];
         assert_eq!(
@@ -103,13 +103,13 @@ mod tests {
             (796, 3, 560, 5)
         );
         assert_eq!(
-            host_cpu("cpu  1 2 3 4 5 6 7 100 100 100\ncpu0 9\n"),
+            parse_host_cpu_time("cpu  1 2 3 4 5 6 7 100 100 100\ncpu0 9\n"),
             28 * NANOS_PER_TICK
         );
-        assert_eq!(host_cpu("nothing"), 0);
+        assert_eq!(parse_host_cpu_time("nothing"), 0);
         for cut in 0..dev.len() {
-            interfaces(&dev[cut..]);
-            host_cpu(&dev[..cut]);
+            parse_net_dev(&dev[cut..]);
+            parse_host_cpu_time(&dev[..cut]);
         }
     }
 }

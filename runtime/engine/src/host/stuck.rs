@@ -76,7 +76,7 @@ pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
         let mut threads = threads.flatten().map(|thread| thread.path());
         threads.find_map(|thread| {
             let stat = fs::read_to_string(thread.join("stat")).ok()?;
-            let name = stuck_name(&stat)?.to_owned();
+            let name = command_name_if_stuck(&stat)?.to_owned();
             let file = blocking_file(&thread);
             let pid = *pid;
             Some(StuckProcess { pid, name, file })
@@ -85,7 +85,7 @@ pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
 }
 
 /// The command name from `/proc/PID/stat`, if the state is `D`.
-fn stuck_name(stat: &str) -> Option<&str> {
+fn command_name_if_stuck(stat: &str) -> Option<&str> {
     // The name may itself contain parentheses.
     let (before, after) = stat.rsplit_once(')')?;
     let (_, name) = before.split_once('(')?;
@@ -156,9 +156,9 @@ mod tests {
 
     #[test]
     fn state_is_not_confused_with_command_name() {
-        assert_eq!(stuck_name("7 (a) D b) D 1 7 7 0"), Some("a) D b"));
-        assert_eq!(stuck_name("7 (D) S 1 7 7 0"), None);
-        assert_eq!(stuck_name(""), None);
+        assert_eq!(command_name_if_stuck("7 (a) D b) D 1 7 7 0"), Some("a) D b"));
+        assert_eq!(command_name_if_stuck("7 (D) S 1 7 7 0"), None);
+        assert_eq!(command_name_if_stuck(""), None);
         assert_eq!(find(&[std::process::id(), u32::MAX]), None);
     }
 

@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::sizes::size;
+use crate::host::sizes::directory_size;
 use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
 pub(crate) use mounted::check as check_options;
@@ -124,7 +124,7 @@ impl Volumes {
     }
 
     /// A volume's data directory.
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
+    pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
         self.root.join(name).join(DATA_DIR)
     }
 
@@ -170,7 +170,7 @@ impl Volumes {
     }
 
     fn write(&self, volume: &Volume) -> io::Result<()> {
-        let temp_path = self.hidden(&volume.name);
+        let temp_path = self.temp_path_of(&volume.name);
         berth_images::erase(&temp_path)?;
         create_dir_with_mode(&temp_path, PRIVATE_MODE)?;
         create_dir_with_mode(&temp_path.join(DATA_DIR), DATA_MODE)?;
@@ -185,20 +185,20 @@ impl Volumes {
         File::open(&self.root)?.sync_all()
     }
 
-    fn hidden(&self, name: &str) -> PathBuf {
+    fn temp_path_of(&self, name: &str) -> PathBuf {
         self.root.join(format!(".{name}"))
     }
 
     /// Removes a volume by renaming it, which frees the name at once. The caller deletes the files.
     pub(crate) fn remove(&self, name: &str) -> Result<RemovedVolume, Failure> {
-        let removed = self.move_aside(name)?;
+        let removed = self.move_to_trash(name)?;
         self.sync();
         Ok(removed)
     }
 
     /// Removes several volumes, logging and skipping failures.
     pub(crate) fn remove_all(&self, volumes: &[Volume]) -> Vec<RemovedVolume> {
-        let removed = volumes.iter().map(|volume| self.move_aside(&volume.name));
+        let removed = volumes.iter().map(|volume| self.move_to_trash(&volume.name));
         let removed = removed.filter_map(|removed| {
             let failed = |error: &Failure| tracing::error!(%error, "cannot remove volume");
             removed.inspect_err(failed).ok()
@@ -217,7 +217,7 @@ impl Volumes {
     }
 
     /// Removes a volume without fsync; after a host crash it may reappear, unused.
-    pub(crate) fn move_aside(&self, name: &str) -> Result<RemovedVolume, Failure> {
+    pub(crate) fn move_to_trash(&self, name: &str) -> Result<RemovedVolume, Failure> {
         let mut by_name = self.by_name();
         if !by_name.contains_key(name) {
             return Err(Failure::NoSuchVolume(name.to_owned()));
@@ -227,7 +227,7 @@ impl Volumes {
             doing: "removing it",
             source,
         };
-        mounted::detach(&self.data(name)).map_err(failed)?;
+        mounted::unmount_volume(&self.data_dir(name)).map_err(failed)?;
         // Volume names never start with a dot, so `..N` cannot clash with a temporary `.NAME`.
         let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
         let path = self.root.join(format!("..{number}"));
@@ -244,7 +244,7 @@ impl Volumes {
     }
 
     /// Deletes the removed volumes that a previous engine left behind.
-    pub(crate) fn sweep(&self) {
+    pub(crate) fn delete_leftovers(&self) {
         let leftovers = std::mem::take(&mut *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner));
         for path in leftovers {
             if let Err(error) = erase(&path) {
@@ -260,7 +260,7 @@ impl Volumes {
         let has_mount_options = self.get(name).is_some_and(|volume| !volume.options.is_empty());
         self.locks.with_lock(name, || {
             if has_mount_options {
-                populate::populate_mounted(&self.data(name), copy)
+                populate::populate_mounted(&self.data_dir(name), copy)
             } else {
                 populate::populate(&self.root.join(name), copy)
             }
@@ -273,7 +273,7 @@ impl Volumes {
             return Ok(());
         };
         self.locks.with_lock(name, || {
-            let mounted = mounted::attach(&self.data(name), &volume.options);
+            let mounted = mounted::mount_volume(&self.data_dir(name), &volume.options);
             mounted.map_err(|source| Failure::Volume {
                 name: name.to_owned(),
                 doing: "mounting it",
@@ -296,7 +296,7 @@ impl Volumes {
         for name in self.mount_users.volumes_of(holder) {
             self.locks.with_lock(&name, || {
                 if self.mount_users.remove(&name, holder)
-                    && let Err(error) = mounted::detach(&self.data(&name))
+                    && let Err(error) = mounted::unmount_volume(&self.data_dir(&name))
                 {
                     tracing::error!(volume = name, %error, "an unused volume stays mounted");
                 }
@@ -306,7 +306,7 @@ impl Volumes {
 
     /// Size of a volume in bytes, ignoring unreadable files.
     pub(crate) fn size(&self, name: &str) -> u64 {
-        size(&self.data(name))
+        directory_size(&self.data_dir(name))
     }
 }
 
@@ -324,7 +324,7 @@ impl RemovedVolume {
 
     /// Deletes the files and returns the bytes freed. On failure the next engine start retries.
     pub(crate) fn erase(self) -> u64 {
-        let bytes = size(&self.path.join(DATA_DIR));
+        let bytes = directory_size(&self.path.join(DATA_DIR));
         match erase(&self.path) {
             Ok(()) => bytes,
             Err(error) => {
@@ -337,7 +337,7 @@ impl RemovedVolume {
 
 /// Deletes a volume's directory, unmounting it first so that mounted data is untouched.
 fn erase(path: &Path) -> io::Result<()> {
-    mounted::detach(&path.join(DATA_DIR))?;
+    mounted::unmount_volume(&path.join(DATA_DIR))?;
     berth_images::erase(path)
 }
 
@@ -359,7 +359,7 @@ mod tests {
         let none = BTreeMap::new();
         let (created, new) = volumes.ensure("data", (&labels, &none), false).expect("created");
         assert!(new && !volumes.ensure("data", (&none, &none), true).expect("there").1);
-        fs::write(volumes.data("data").join("file"), "12345").expect("written");
+        fs::write(volumes.data_dir("data").join("file"), "12345").expect("written");
         assert_eq!(volumes.size("data"), 5);
         fs::create_dir(temp_dir.path().join(".half")).expect("a directory");
         drop(volumes);
@@ -369,11 +369,11 @@ mod tests {
         // Simulate an engine that stopped before deleting a removed volume's files.
         drop(volumes.remove("data").expect("taken"));
         volumes.ensure("data", (&labels, &none), false).expect("recreated");
-        fs::write(volumes.data("data").join("file"), "12345").expect("written");
+        fs::write(volumes.data_dir("data").join("file"), "12345").expect("written");
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).expect("opened again");
         let removed = volumes.remove("data").expect("taken beside the other");
-        volumes.sweep();
+        volumes.delete_leftovers();
         assert!(volumes.ensure("data", (&labels, &none), false).expect("recreated").1);
         assert_eq!(removed.erase(), 5);
         let all = volumes.remove_all(&volumes.list());

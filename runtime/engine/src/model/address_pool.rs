@@ -48,7 +48,7 @@ pub(crate) struct TakenSubnets {
 impl TakenSubnets {
     /// Each subnet is given by any of its addresses and the length of its prefix.
     pub(crate) fn new(subnets: impl Iterator<Item = (Ipv4Addr, u8)>) -> Self {
-        let mut spans: Vec<(u32, u32)> = subnets.map(span).collect();
+        let mut spans: Vec<(u32, u32)> = subnets.map(address_range).collect();
         spans.sort_unstable();
         let mut highest = 0;
         for (_, last) in &mut spans {
@@ -60,14 +60,14 @@ impl TakenSubnets {
 
     /// Whether any subnet in use overlaps this one.
     pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
-        let (first, last) = span(subnet);
+        let (first, last) = address_range(subnet);
         let count = self.spans.partition_point(|(other, _)| *other <= last);
         self.spans[..count].last().is_some_and(|(_, highest)| *highest >= first)
     }
 }
 
 /// The first and the last address of a subnet.
-fn span((address, prefix_len): (Ipv4Addr, u8)) -> (u32, u32) {
+fn address_range((address, prefix_len): (Ipv4Addr, u8)) -> (u32, u32) {
     let hosts = u32::MAX.checked_shr(prefix_len.into()).unwrap_or(0);
     (u32::from(address) & !hosts, u32::from(address) | hosts)
 }

@@ -54,12 +54,12 @@ pub struct TargetAlias {
 
 /// The default attachment: the default bridge network.
 pub(crate) fn own_bridge() -> Vec<Attachment> {
-    vec![Attachment::plain(BRIDGE_NETWORK_ID, BRIDGE)]
+    vec![Attachment::without_options(BRIDGE_NETWORK_ID, BRIDGE)]
 }
 
 impl Attachment {
     /// An attachment with no options.
-    pub(crate) fn plain(network: &str, name: &str) -> Self {
+    pub(crate) fn without_options(network: &str, name: &str) -> Self {
         Self {
             network: network.to_owned(),
             name: name.to_owned(),

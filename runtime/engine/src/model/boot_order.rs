@@ -26,8 +26,8 @@ pub(crate) struct Dependencies(Vec<(String, Condition)>);
 
 impl Dependencies {
     /// Resolves a container's dependencies among `all`.
-    pub(crate) fn of<'a>(container: &Container, all: impl Iterator<Item = &'a Container> + Clone) -> Self {
-        Self::read(&container.config.labels, |project, service| {
+    pub(crate) fn for_container<'a>(container: &Container, all: impl Iterator<Item = &'a Container> + Clone) -> Self {
+        Self::from_labels(&container.config.labels, |project, service| {
             let matches = |other: &&Container| {
                 let labels = &other.config.labels;
                 labels.get(PROJECT_LABEL).is_some_and(|name| name == project)
@@ -38,7 +38,7 @@ impl Dependencies {
     }
 
     /// The label has `SERVICE:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
-    fn read(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
+    fn from_labels(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
         let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL)) else {
             return Self::default();
         };
@@ -84,7 +84,7 @@ impl Dependencies {
 }
 
 /// Whether a container has links or shares another container's namespace.
-pub(crate) fn uses_others(container: &Container) -> bool {
+pub(crate) fn depends_on_other_containers(container: &Container) -> bool {
     let spec = &container.spec;
     !container.links.is_empty()
         || container
@@ -108,7 +108,7 @@ mod tests {
             "db" => vec!["db".to_owned()],
             _ => Vec::new(),
         };
-        let Dependencies(found) = Dependencies::read(&labels, ids);
+        let Dependencies(found) = Dependencies::from_labels(&labels, ids);
         let shown = found.iter().map(|(id, condition)| format!("{id} {condition:?}"));
         shown.collect::<Vec<_>>().join(", ")
     }
@@ -127,6 +127,6 @@ mod tests {
         ] {
             assert_eq!(read(label), expected, "{label}");
         }
-        assert!(Dependencies::read(&BTreeMap::new(), |_, _| vec!["x".to_owned()]).is_empty());
+        assert!(Dependencies::from_labels(&BTreeMap::new(), |_, _| vec!["x".to_owned()]).is_empty());
     }
 }

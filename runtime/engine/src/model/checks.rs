@@ -72,7 +72,7 @@ impl LabelChecks {
                 continue;
             };
             checks
-                .apply(key, value, shell)
+                .apply_label(key, value, shell)
                 .map_err(|reason| InvalidRequest::Setting {
                     name: name.clone(),
                     value: value.clone(),
@@ -82,26 +82,26 @@ impl LabelChecks {
         Ok(checks)
     }
 
-    fn apply(&mut self, key: &str, value: &str, shell: Option<&[String]>) -> Result<(), &'static str> {
+    fn apply_label(&mut self, key: &str, value: &str, shell: Option<&[String]>) -> Result<(), &'static str> {
         match key {
-            "tcp" => self.probes.push(Probe::Connect(port(value)?)),
+            "tcp" => self.probes.push(Probe::Connect(parse_port(value)?)),
             "http" => {
                 let at = value.find('/').unwrap_or(value.len());
                 let (number, rest) = value.split_at(at);
-                let port = port(number)?;
-                let path = path(if rest.is_empty() { "/" } else { rest })?;
+                let port = parse_port(number)?;
+                let path = parse_http_path(if rest.is_empty() { "/" } else { rest })?;
                 self.probes.push(Probe::Get { port, path });
             }
-            "script" => self.probes.push(script(value, None, shell)?),
+            "script" => self.probes.push(script_probe(value, None, shell)?),
             "ttl" => {
                 let at = value.find('/').unwrap_or(value.len());
                 let (within, rest) = value.split_at(at);
-                let within = duration(within)?;
-                let path = path(if rest.is_empty() { DEFAULT_HEARTBEAT_FILE } else { rest })?;
+                let within = parse_duration(within)?;
+                let path = parse_http_path(if rest.is_empty() { DEFAULT_HEARTBEAT_FILE } else { rest })?;
                 self.probes.push(Probe::HeartbeatFile { within, path });
             }
-            "interval" => self.interval = Some(duration(value)?),
-            "timeout" => self.timeout = Some(duration(value)?),
+            "interval" => self.interval = Some(parse_duration(value)?),
+            "timeout" => self.timeout = Some(parse_duration(value)?),
             "retries" => {
                 let retries = value.parse::<i64>().ok().filter(|retries| (1..=1000).contains(retries));
                 self.retries = Some(retries.ok_or("expected a number from 1 to 1000")?);
@@ -155,10 +155,10 @@ impl LabelChecks {
                 }
             }
             apply("INTERVAL", &mut |value| {
-                duration(value).map(|time| checks.interval = Some(time))
+                parse_duration(value).map(|time| checks.interval = Some(time))
             });
             apply("TIMEOUT", &mut |value| {
-                duration(value).map(|time| checks.timeout = Some(time))
+                parse_duration(value).map(|time| checks.timeout = Some(time))
             });
         }
         (checks, errors)
@@ -191,19 +191,19 @@ fn service_probe(key: &str, value: &str, port: u16, shell: Option<&[String]>) ->
     match key {
         "HTTP" => Ok(Probe::Get {
             port: with_port()?,
-            path: path(value)?,
+            path: parse_http_path(value)?,
         }),
         // There is no CA to verify against, so HTTPS is only a TCP connect check.
         "HTTPS" | "TCP" => Ok(Probe::Connect(with_port()?)),
         "TTL" => Ok(Probe::HeartbeatFile {
-            within: duration(value)?,
+            within: parse_duration(value)?,
             path: DEFAULT_HEARTBEAT_FILE.to_owned(),
         }),
-        _ => script(value, Some(port), shell),
+        _ => script_probe(value, Some(port), shell),
     }
 }
 
-fn script(value: &str, port: Option<u16>, shell: Option<&[String]>) -> Result<Probe, &'static str> {
+fn script_probe(value: &str, port: Option<u16>, shell: Option<&[String]>) -> Result<Probe, &'static str> {
     if value.trim().is_empty() || value.contains('\0') {
         return Err("there is nothing to run");
     }
@@ -211,17 +211,17 @@ fn script(value: &str, port: Option<u16>, shell: Option<&[String]>) -> Result<Pr
     Ok(Probe::Run { command, port })
 }
 
-fn port(text: &str) -> Result<u16, &'static str> {
+fn parse_port(text: &str) -> Result<u16, &'static str> {
     text.parse().ok().filter(|port| *port > 0).ok_or(INVALID_PORT)
 }
 
-fn path(text: &str) -> Result<String, &'static str> {
+fn parse_http_path(text: &str) -> Result<String, &'static str> {
     let is_valid =
         text.starts_with('/') && text.len() <= MAX_PATH_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic());
     is_valid.then(|| text.to_owned()).ok_or(INVALID_PATH)
 }
 
-fn duration(text: &str) -> Result<i64, &'static str> {
+fn parse_duration(text: &str) -> Result<i64, &'static str> {
     let time = nanoseconds(text).filter(|time| (MIN_DURATION_NANOS..=MAX_DURATION_NANOS).contains(time));
     time.ok_or(INVALID_DURATION)
 }

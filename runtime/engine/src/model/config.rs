@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use berth_dns::ServiceNames;
+use berth_dns::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
 
@@ -43,7 +43,7 @@ pub struct EngineConfig {
     /// Provider of remote services, which containers can also link to.
     pub services: Option<Arc<dyn Services>>,
     /// Resolver for service names. Without it, containers on the default bridge query the host's DNS servers directly.
-    pub names: Option<Arc<dyn ServiceNames>>,
+    pub names: Option<Arc<dyn ServiceNameResolver>>,
     /// Decides when containers may start after an engine restart.
     pub gate: Option<Arc<dyn StartGate>>,
 }

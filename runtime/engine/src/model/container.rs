@@ -227,7 +227,7 @@ impl Address {
     }
 
     /// The IPv4 and IPv6 addresses.
-    pub(crate) fn all(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn ip_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let ipv6 = self.ipv6().map(IpAddr::V6);
         std::iter::once(IpAddr::V4(self.address)).chain(ipv6)
     }
@@ -256,7 +256,7 @@ fn is_zero(number: &u16) -> bool {
 
 impl PortMapping {
     /// Each container port in the range, with its host address.
-    pub(crate) fn each(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
+    pub(crate) fn port_pairs(&self) -> impl Iterator<Item = (u16, SocketAddr)> {
         (0..=self.more).map(move |offset| {
             let host_address = SocketAddr::new(self.host_ip, self.host_port.saturating_add(offset));
             (self.container_port.saturating_add(offset), host_address)
@@ -310,7 +310,7 @@ impl Container {
 
     /// Event attributes: image, name and all labels.
     #[must_use]
-    pub fn attributes(&self) -> BTreeMap<String, String> {
+    pub fn event_attributes(&self) -> BTreeMap<String, String> {
         let mut attributes = self.config.labels.clone();
         attributes.insert("image".to_owned(), self.image.clone());
         attributes.insert("name".to_owned(), self.name.clone());
@@ -346,7 +346,7 @@ impl Container {
 
     /// Where the port is published.
     #[must_use]
-    pub fn published(&self, port: u16, protocol: &str) -> Vec<PortMapping> {
+    pub fn port_mappings(&self, port: u16, protocol: &str) -> Vec<PortMapping> {
         let mappings = self.run.place.iter().flat_map(|item| &item.ports);
         mappings.filter_map(|item| item.for_port(port, protocol)).collect()
     }

@@ -48,7 +48,7 @@ impl Damping {
     }
 
     /// Records a change. Returns the hold-down time if it reaches the threshold.
-    pub(crate) fn changed(&mut self, now: Instant) -> Option<Duration> {
+    pub(crate) fn record_change(&mut self, now: Instant) -> Option<Duration> {
         self.changes.retain(|change| now - *change < FLAP_WINDOW);
         self.changes.push_back(now);
         if self.changes.len() < FLAP_THRESHOLD {
@@ -73,13 +73,13 @@ impl Damping {
     }
 
     /// Whether the hold-down has expired.
-    pub(crate) fn is_over(&self, now: Instant) -> bool {
+    pub(crate) fn is_hold_down_over(&self, now: Instant) -> bool {
         self.last.is_none_or(|(_, until)| now >= until)
     }
 }
 
 /// The reason shown for a container with flapping health.
-pub(crate) fn reason(until: &str) -> String {
+pub(crate) fn flapping_health_reason(until: &str) -> String {
     format!("its health changed {FLAP_THRESHOLD} times within a minute, it stays out until {until}")
 }
 
@@ -117,13 +117,13 @@ mod tests {
             (1003, None),
             (1004, Some(30)),
         ] {
-            let hold_down = damping.changed(at(second));
+            let hold_down = damping.record_change(at(second));
             assert_eq!(hold_down.map(|hold_down| hold_down.as_secs()), expected, "at {second}");
         }
-        assert!(!damping.is_over(at(1033)));
-        assert!(damping.is_over(at(1034)));
+        assert!(!damping.is_hold_down_over(at(1033)));
+        assert!(damping.is_hold_down_over(at(1034)));
         let mut damping = Damping::for_health();
-        let hold_downs = (1..200).filter_map(|second| damping.changed(at(second)));
+        let hold_downs = (1..200).filter_map(|second| damping.record_change(at(second)));
         assert_eq!(hold_downs.max(), Some(MAX_HOLD_DOWN));
     }
 
@@ -133,14 +133,14 @@ mod tests {
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         let mut damping = Damping::for_exits();
         assert_eq!(damping.restart_timer(at(0)), None);
-        let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.changed(at(second))).collect();
+        let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.record_change(at(second))).collect();
         assert_eq!(hold_downs, [INITIAL_MIN_UPTIME]);
         // The first run exits too early; the second lasts long enough.
         for started in [6, 12] {
             assert_eq!(damping.restart_timer(at(started)), Some(INITIAL_MIN_UPTIME));
-            assert!(!damping.is_over(at(started + 9)));
+            assert!(!damping.is_hold_down_over(at(started + 9)));
         }
-        assert!(damping.is_over(at(22)));
+        assert!(damping.is_hold_down_over(at(22)));
         assert_eq!(damping.restart_timer(at(23)), None);
     }
 }

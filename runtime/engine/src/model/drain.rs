@@ -8,7 +8,7 @@ use berth_wire::duration::nanoseconds;
 use crate::model::error::InvalidRequest;
 
 /// The label that sets the drain time.
-const LABEL: &str = "berth.drain";
+const DRAIN_LABEL: &str = "berth.drain";
 
 /// Capped because `stop` blocks for this long, and many clients time out.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(600);
@@ -18,13 +18,13 @@ const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
 
 /// The drain time from a container's labels; zero if unset.
 pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, InvalidRequest> {
-    let Some(text) = labels.get(LABEL) else {
+    let Some(text) = labels.get(DRAIN_LABEL) else {
         return Ok(Duration::ZERO);
     };
     let time = nanoseconds(text).and_then(|nanos| u64::try_from(nanos).ok());
     let time = time.map(Duration::from_nanos).filter(|time| *time <= MAX_DRAIN_TIME);
     time.ok_or_else(|| InvalidRequest::Setting {
-        name: LABEL.to_owned(),
+        name: DRAIN_LABEL.to_owned(),
         value: text.clone(),
         reason: "expected a duration such as 5s, and at most 10m",
     })
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn parses_drain_label() {
-        let time = |text: &str| drain_time(&BTreeMap::from([(LABEL.to_owned(), text.to_owned())]));
+        let time = |text: &str| drain_time(&BTreeMap::from([(DRAIN_LABEL.to_owned(), text.to_owned())]));
         assert_eq!(time("1.5s").unwrap(), Duration::from_millis(1500));
         assert_eq!(time("10m").unwrap(), MAX_DRAIN_TIME);
         assert_eq!(time("0").unwrap(), Duration::ZERO);

@@ -58,7 +58,7 @@ impl Container {
     }
 
     /// Whether one of the endpoints has the default route.
-    pub(crate) fn is_routed(&self) -> bool {
+    pub(crate) fn has_default_route(&self) -> bool {
         let mut endpoints = self.run.place.iter().flat_map(NetworkState::endpoints);
         endpoints.any(|endpoint| endpoint.routed)
     }
@@ -91,7 +91,7 @@ impl Container {
         if let Some(plan) = &mut self.run.plan {
             plan.host.retain(|step| match step {
                 HostStep::Network { endpoint } | HostStep::Join { endpoint } => !same(endpoint),
-                HostStep::Publish { address, .. } => removed.all().all(|removed_ip| *address != removed_ip),
+                HostStep::Publish { address, .. } => removed.ip_addresses().all(|removed_ip| *address != removed_ip),
                 HostStep::ReservePort { .. } => !was_first,
                 HostStep::WriteFile { .. }
                 | HostStep::Relabel { .. }
@@ -135,14 +135,14 @@ impl Container {
         let Some(endpoint) = &first.endpoint else {
             return false;
         };
-        plan.host.extend(port_steps(&published(ports), endpoint));
+        plan.host.extend(port_steps(&to_published_ports(ports), endpoint));
         state.ports = ports.to_vec();
         true
     }
 }
 
 /// Converts port mappings to the plan's type.
-pub(crate) fn published(ports: &[PortMapping]) -> Vec<PublishedPort> {
+pub(crate) fn to_published_ports(ports: &[PortMapping]) -> Vec<PublishedPort> {
     let one = |port: &PortMapping| PublishedPort {
         container_port: port.container_port,
         protocol: if port.protocol == "udp" {

@@ -79,7 +79,7 @@ impl Execs {
     }
 
     /// Marks an exec as started; returns false if it already was.
-    pub(crate) fn begin(&self, id: &str) -> bool {
+    pub(crate) fn mark_started(&self, id: &str) -> bool {
         self.by_id.get(id).is_some_and(|(_, state)| {
             state.send_if_modified(|state| {
                 let first = !state.was_started;
@@ -93,7 +93,7 @@ impl Execs {
     }
 
     /// Records the PID, unless the exec has already exited.
-    pub(crate) fn started(&self, id: &str, pid: i64) {
+    pub(crate) fn record_pid(&self, id: &str, pid: i64) {
         if let Some((_, state)) = self.by_id.get(id) {
             state.send_modify(|state| {
                 if state.running {
@@ -128,13 +128,13 @@ impl Execs {
     }
 
     /// Removes an exec that is no longer needed.
-    pub(crate) fn forget(&mut self, id: &str) {
+    pub(crate) fn remove(&mut self, id: &str) {
         self.by_id.remove(id);
         self.order.retain(|known| known != id);
     }
 
     /// Removes all execs of a removed container.
-    pub(crate) fn forget_container(&mut self, container: &str) {
+    pub(crate) fn remove_for_container(&mut self, container: &str) {
         self.by_id.retain(|_, (exec, _)| exec.container_id != container);
         let known = &self.by_id;
         self.order.retain(|id| known.contains_key(id));
@@ -157,18 +157,18 @@ mod tests {
     fn exec_starts_and_exits_once() {
         let mut execs = Execs::default();
         assert!(execs.insert(exec(1, "a")));
-        assert!(execs.begin("1") && !execs.begin("1") && !execs.begin("2"));
-        execs.started("1", 7);
+        assert!(execs.mark_started("1") && !execs.mark_started("1") && !execs.mark_started("2"));
+        execs.record_pid("1", 7);
         assert_eq!(execs.running_in("a"), ["1"]);
         assert_eq!(execs.find("1").expect("known").state.borrow().pid, 7);
         assert!(execs.record_exit("1", 3).is_some() && execs.record_exit("1", 4).is_none());
         // The start event may arrive after the exit.
-        execs.started("1", 7);
+        execs.record_pid("1", 7);
         let known = execs.find("1").expect("known");
         let state = known.state.borrow();
         assert_eq!((state.exit_code, state.running, state.pid), (Some(3), false, 0));
         assert!(execs.running_in("a").is_empty());
-        execs.forget_container("a");
+        execs.remove_for_container("a");
         assert!(execs.find("1").is_none());
     }
 
@@ -178,11 +178,11 @@ mod tests {
         for id in 0..MAX_EXECS {
             assert!(execs.insert(exec(id, "a")));
         }
-        execs.begin("0");
+        execs.mark_started("0");
         assert!(execs.insert(exec(MAX_EXECS, "a")));
         assert!(execs.find("0").is_some() && execs.find("1").is_none());
         for id in 0..=MAX_EXECS {
-            execs.begin(&id.to_string());
+            execs.mark_started(&id.to_string());
         }
         assert!(!execs.insert(exec(MAX_EXECS + 1, "a")));
     }

@@ -19,7 +19,7 @@ const DEFAULT_RETRIES: i64 = 3;
 const MAX_LOG_ENTRIES: usize = 5;
 
 /// Probe output is truncated to this many bytes, as in Docker.
-pub(crate) const MAX_OUTPUT: usize = 4096;
+pub(crate) const MAX_PROBE_OUTPUT_BYTES: usize = 4096;
 
 /// Limit on the probe output quoted in a registration's reason.
 const MAX_REASON_CHARS: usize = 200;
@@ -59,7 +59,7 @@ impl Check {
         shell: Option<&[String]>,
         from_labels: LabelChecks,
     ) -> Option<Self> {
-        let command = config.and_then(|config| command(config, shell));
+        let command = config.and_then(|config| health_check_command(config, shell));
         let config = config.filter(|_| command.is_some());
         let defaults = if from_labels.probes.is_empty() {
             (DEFAULT_INTERVAL, DEFAULT_TIMEOUT, DEFAULT_RETRIES)
@@ -90,7 +90,7 @@ impl Check {
     }
 
     /// Nanoseconds until the next probe, given the container's uptime `age`.
-    pub(crate) fn delay(&self, health: &Health, age: i64) -> i64 {
+    pub(crate) fn next_probe_delay(&self, health: &Health, age: i64) -> i64 {
         if health.status != HealthStatus::Starting {
             return self.interval;
         }
@@ -111,7 +111,7 @@ impl Check {
 }
 
 /// The command of a Docker health check.
-fn command(config: &HealthConfig, shell: Option<&[String]>) -> Option<Vec<String>> {
+fn health_check_command(config: &HealthConfig, shell: Option<&[String]>) -> Option<Vec<String>> {
     let (kind, args) = config.test.split_first()?;
     let command = match kind.as_str() {
         "CMD" => args.to_vec(),
@@ -147,7 +147,7 @@ impl HealthStatus {
 
     /// The status as shown by `docker ps`.
     #[must_use]
-    pub fn text(self) -> &'static str {
+    pub fn ps_label(self) -> &'static str {
         match self {
             Self::Starting => "health: starting",
             Self::Healthy => "healthy",
@@ -213,7 +213,7 @@ impl Health {
 
     /// `State.Health` of an inspect.
     #[must_use]
-    pub fn document(&self) -> HealthState {
+    pub fn to_inspect_state(&self) -> HealthState {
         let entry = |result: &ProbeResult| HealthLogEntry {
             start: clock::render(result.start),
             end: clock::render(result.end),
@@ -288,19 +288,22 @@ mod tests {
         let mut health = Health::default();
         let mut ages = vec![0];
         while ages.last().is_some_and(|age| *age < DEFAULT_INTERVAL) {
-            ages.extend(ages.last().map(|age| age + defaults.delay(&health, *age)));
+            ages.extend(ages.last().map(|age| age + defaults.next_probe_delay(&health, *age)));
         }
         assert_eq!(ages.last(), Some(&DEFAULT_INTERVAL), "the first one that counts");
         assert!(ages.len() < 16, "{ages:?}");
-        assert_eq!(defaults.delay(&health, DEFAULT_INTERVAL), DEFAULT_INTERVAL);
+        assert_eq!(defaults.next_probe_delay(&health, DEFAULT_INTERVAL), DEFAULT_INTERVAL);
         health.status = HealthStatus::Unhealthy;
-        assert_eq!(defaults.delay(&health, 0), DEFAULT_INTERVAL);
+        assert_eq!(defaults.next_probe_delay(&health, 0), DEFAULT_INTERVAL);
         let slow = check(r#"{"Test":["CMD","a"],"StartPeriod":9,"StartInterval":2,"Interval":5}"#);
         let slow = slow.expect("a check");
         let mut health = Health::default();
-        assert_eq!((slow.delay(&health, 8), slow.delay(&health, 9)), (2, 5));
+        assert_eq!(
+            (slow.next_probe_delay(&health, 8), slow.next_probe_delay(&health, 9)),
+            (2, 5)
+        );
         health.status = HealthStatus::Healthy;
-        assert_eq!(slow.delay(&health, 8), 5);
+        assert_eq!(slow.next_probe_delay(&health, 8), 5);
     }
 
     #[test]
@@ -363,7 +366,7 @@ mod tests {
         assert_eq!(step(18, NO_EXIT_CODE), "unhealthy 2 true");
         assert_eq!(step(19, 1), "unhealthy 3 false");
         assert_eq!(step(20, 0), "healthy 0 true");
-        let document = health.document();
+        let document = health.to_inspect_state();
         assert_eq!(document.log.len(), MAX_LOG_ENTRIES);
         assert_eq!(document.log[0].exit_code, 0, "the oldest are gone");
     }

@@ -13,7 +13,7 @@ impl ImageNames {
     /// The image to display for a container: its ID if the name now points to another image.
     #[must_use]
     pub fn display_name(&self, container: &Container) -> String {
-        match self.by_name.get(&with_tag(&container.image)) {
+        match self.by_name.get(&normalize_with_tag(&container.image)) {
             Some(id) if *id != container.image_id => container.image_id.clone(),
             _ => container.image.clone(),
         }
@@ -28,14 +28,14 @@ impl ImageNames {
             .unwrap_or(&container.image_id);
         let prefix = reference.strip_prefix("sha256:").unwrap_or(reference);
         container.image == reference
-            || self.by_name.get(&with_tag(reference)) == Some(&container.image_id)
+            || self.by_name.get(&normalize_with_tag(reference)) == Some(&container.image_id)
             || (!prefix.is_empty() && hex.starts_with(prefix))
     }
 }
 
 /// Normalizes a reference to its short form, adding `:latest` if it has no tag.
 #[must_use]
-pub fn with_tag(reference: &str) -> String {
+pub fn normalize_with_tag(reference: &str) -> String {
     let short = reference.strip_prefix("docker.io/").unwrap_or(reference);
     let short = short.strip_prefix("library/").unwrap_or(short);
     let has_tag = short.rsplit('/').next().is_some_and(|last| last.contains(':'));

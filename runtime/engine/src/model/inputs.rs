@@ -16,8 +16,8 @@ use crate::model::health::ProbeResult;
 use crate::model::lifecycle::{Grace, Outcome, Ticket};
 use crate::model::networks::Network;
 
+pub use networks::{ConnectedContainer, NetworkView};
 pub(crate) use networks::{NetworkCommand, NetworkInput};
-pub use networks::{NetworkRow, NetworkView};
 
 /// The reply channel of a command.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
@@ -33,7 +33,7 @@ pub(crate) enum Command {
     /// Apply a lifecycle operation to a container.
     Change {
         reference: String,
-        change: Change,
+        change: LifecycleOperation,
         reply: Reply<Outcome>,
     },
     /// Rename a container.
@@ -111,7 +111,7 @@ pub(crate) struct CreateSpec {
 
 /// IDs assigned by the cluster, so that a container is identical on every host.
 #[derive(Debug, Clone, Default)]
-pub struct Identity {
+pub struct AssignedIds {
     /// The container ID, 64 hexadecimal digits.
     pub id: Option<String>,
     /// The image ID, which overrides local resolution of the image name.
@@ -139,7 +139,7 @@ pub struct ContainerSnapshot {
 
 /// A lifecycle operation on a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum LifecycleOperation {
     /// Start the container.
     Start,
     /// Start because of the restart policy; a failed start is retried.
@@ -188,7 +188,7 @@ pub(crate) enum Input {
         id: String,
         plan: Box<Plan>,
         ports: Vec<PortMapping>,
-        recorded: std::sync::mpsc::SyncSender<Result<Recorded, RecordError>>,
+        recorded: std::sync::mpsc::SyncSender<Result<PersistedLaunch, RecordError>>,
     },
     /// A launch has finished.
     Launched {
@@ -248,7 +248,7 @@ pub(crate) enum Input {
 }
 
 /// A container's record as persisted before its launch changes the host, and its user-defined networks.
-pub(crate) type Recorded = (Arc<Container>, Vec<Network>);
+pub(crate) type PersistedLaunch = (Arc<Container>, Vec<Network>);
 
 /// A successful launch.
 #[derive(Debug, Clone, Copy)]

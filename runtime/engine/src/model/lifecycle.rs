@@ -248,18 +248,18 @@ impl Lifecycle {
     }
 
     /// Sets the initial generation number for runs and restart timers.
-    pub(crate) fn number_from(&mut self, first: u64) {
+    pub(crate) fn set_initial_generation(&mut self, first: u64) {
         (self.run_number, self.wait_number) = (first, first);
     }
 
     /// Sets the restart policy and the restart count so far.
     pub(crate) fn with_policy(mut self, policy: Policy, restarted: u64) -> Self {
-        self.restarts = RestartState::resumed(policy, restarted);
+        self.restarts = RestartState::with_restart_count(policy, restarted);
         self
     }
 
     /// The restart policy's state.
-    pub(crate) fn restarts(&mut self) -> &mut RestartState {
+    pub(crate) fn restart_state_mut(&mut self) -> &mut RestartState {
         &mut self.restarts
     }
 
@@ -292,30 +292,30 @@ impl Lifecycle {
             Input::Restart { ticket, signal, grace } => self.restart(ticket, signal, grace, &mut effects),
             Input::Kill { ticket, signal } => self.kill(ticket, signal, &mut effects),
             Input::Drain(request) => return self.drain_first(*request),
-            Input::Drained(number) => self.drained(number, &mut effects),
+            Input::Drained(number) => self.on_drained(number, &mut effects),
             Input::Pause(ticket) => self.pause(ticket, &mut effects),
             Input::Unpause(ticket) => self.unpause(ticket, &mut effects),
-            Input::Froze { ticket, done } => self.froze(ticket, done, &mut effects),
-            Input::Thawed { ticket, done } => self.thawed(ticket, done, &mut effects),
+            Input::Froze { ticket, done } => self.on_freeze_finished(ticket, done, &mut effects),
+            Input::Thawed { ticket, done } => self.on_thaw_finished(ticket, done, &mut effects),
             Input::Remove { ticket, force } => self.remove(ticket, force, &mut effects),
-            Input::Launched => self.launched(&mut effects),
-            Input::LaunchFailed => self.launch_failed(&mut effects),
-            Input::Exited => self.exited(&mut effects),
-            Input::Stuck => self.stuck(&mut effects),
+            Input::Launched => self.on_launched(&mut effects),
+            Input::LaunchFailed => self.on_launch_failed(&mut effects),
+            Input::Exited => self.on_exited(&mut effects),
+            Input::Stuck => self.on_process_stuck(&mut effects),
             Input::GraceOver(number) => {
                 if number == self.run_number && self.phase == Phase::Running {
                     effects.push(Effect::Signal(SIGKILL));
                 }
             }
-            Input::Cleaned => self.cleaned(&mut effects),
+            Input::Cleaned => self.on_cleaned_up(&mut effects),
             Input::RestartDue(number) => {
                 if number == self.wait_number && self.phase == Phase::Waiting {
                     self.automatic = true;
                     self.launch(&mut effects);
                 }
             }
-            Input::Erased => self.erased(Outcome::Done, &mut effects),
-            Input::EraseFailed => self.erased(Outcome::EraseFailed, &mut effects),
+            Input::Erased => self.on_removal_finished(Outcome::Done, &mut effects),
+            Input::EraseFailed => self.on_removal_finished(Outcome::EraseFailed, &mut effects),
         }
         effects
     }
@@ -476,11 +476,11 @@ impl Lifecycle {
         match self.phase {
             Phase::Idle => {
                 self.pending_removals.push(ticket);
-                self.erase(effects);
+                self.begin_removal(effects);
             }
             Phase::Waiting if force => {
                 self.pending_removals.push(ticket);
-                self.erase(effects);
+                self.begin_removal(effects);
             }
             Phase::Running if !force && self.is_frozen() => {
                 effects.push(Effect::Outcome(ticket, Outcome::StillPaused));
@@ -497,7 +497,7 @@ impl Lifecycle {
         }
     }
 
-    fn launched(&mut self, effects: &mut Vec<Effect>) {
+    fn on_launched(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Starting {
             return;
         }
@@ -513,7 +513,7 @@ impl Lifecycle {
         }
     }
 
-    fn launch_failed(&mut self, effects: &mut Vec<Effect>) {
+    fn on_launch_failed(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Starting {
             return;
         }
@@ -528,12 +528,12 @@ impl Lifecycle {
         complete_all(&mut self.pending_kills, Outcome::Done, effects);
         if will_be_removed {
             // Remove first, so that the container is gone when the client sees the error.
-            return self.erase(effects);
+            return self.begin_removal(effects);
         }
         self.fail_pending_starts(effects);
     }
 
-    fn exited(&mut self, effects: &mut Vec<Effect>) {
+    fn on_exited(&mut self, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Running => {
                 self.phase = Phase::Cleaning;
@@ -546,7 +546,7 @@ impl Lifecycle {
         }
     }
 
-    fn cleaned(&mut self, effects: &mut Vec<Effect>) {
+    fn on_cleaned_up(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Cleaning {
             return;
         }
@@ -559,7 +559,7 @@ impl Lifecycle {
         if !self.pending_removals.is_empty() || (self.auto_remove && self.pending_restarts.is_empty()) {
             complete_all(&mut self.pending_starts, Outcome::BeingRemoved, effects);
             complete_all(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
-            self.erase(effects);
+            self.begin_removal(effects);
         } else if !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit {
             // A restart request means that the container should run, so let the policy retry a failed launch.
             self.automatic = self.restart_after_exit || !self.pending_restarts.is_empty();
@@ -572,7 +572,7 @@ impl Lifecycle {
 
     /// Schedules a restart if the policy calls for one.
     fn schedule_restart(&mut self, effects: &mut Vec<Effect>) -> bool {
-        let Some(milliseconds) = self.restarts.next() else {
+        let Some(milliseconds) = self.restarts.next_restart_delay_ms() else {
             return false;
         };
         self.phase = Phase::Waiting;
@@ -584,12 +584,12 @@ impl Lifecycle {
         true
     }
 
-    fn erase(&mut self, effects: &mut Vec<Effect>) {
+    fn begin_removal(&mut self, effects: &mut Vec<Effect>) {
         self.phase = Phase::Erasing;
         effects.push(Effect::Erase);
     }
 
-    fn erased(&mut self, outcome: Outcome, effects: &mut Vec<Effect>) {
+    fn on_removal_finished(&mut self, outcome: Outcome, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Erasing {
             return;
         }

@@ -20,7 +20,7 @@ pub(crate) fn inspect_format(target: &str, container_name: &str, link: &TargetAl
 }
 
 /// The hosts entry for a linked remote service: the alias, and the name if it differs.
-pub(crate) fn service_host(link: &TargetAlias, service: &LinkedService) -> LinkedHost {
+pub(crate) fn service_hosts_entry(link: &TargetAlias, service: &LinkedService) -> LinkedHost {
     let mut names = link.alias.clone();
     if link.alias != link.target {
         names = format!("{names} {}", link.target);
@@ -32,7 +32,7 @@ pub(crate) fn service_host(link: &TargetAlias, service: &LinkedService) -> Linke
 }
 
 /// The hosts entry for a linked container: the alias, its hostname, and its name if that differs from the alias.
-pub(crate) fn host(link: &TargetAlias, target: &Container, address: Ipv4Addr) -> LinkedHost {
+pub(crate) fn container_hosts_entry(link: &TargetAlias, target: &Container, address: Ipv4Addr) -> LinkedHost {
     let mut names = format!("{} {}", link.alias, target.spec.hostname);
     if link.alias != target.name {
         names = format!("{names} {}", target.name);
@@ -41,7 +41,7 @@ pub(crate) fn host(link: &TargetAlias, target: &Container, address: Ipv4Addr) ->
 }
 
 /// A link's environment variables, in Docker's format and order. `env` is the linked container's environment.
-pub(crate) fn environment(
+pub(crate) fn link_environment(
     container_name: &str,
     link: &TargetAlias,
     ports: &[Port],

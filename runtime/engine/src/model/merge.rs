@@ -7,11 +7,11 @@ use berth_wire::docker::{ContainerConfig, CreateRequest, HealthConfig, HostConfi
 const SHM_SIZE: i64 = 64 * 1024 * 1024;
 
 /// The request's `Config`, merged with the image's.
-pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> ContainerConfig {
+pub(crate) fn merge_config(request: &CreateRequest, image: &ImageConfig, id: &str) -> ContainerConfig {
     let mut config = request.config.clone();
-    take_if_empty(&mut config.user, &image.user);
-    take_if_empty(&mut config.working_dir, &image.working_dir);
-    take_if_empty(&mut config.stop_signal, &image.stop_signal);
+    inherit_if_empty(&mut config.user, &image.user);
+    inherit_if_empty(&mut config.working_dir, &image.working_dir);
+    inherit_if_empty(&mut config.stop_signal, &image.stop_signal);
     let empty = |args: &Option<Words>| args.as_ref().is_none_or(|args| args.0.is_empty());
     if empty(&config.entrypoint) {
         if empty(&config.cmd) {
@@ -21,7 +21,7 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
             config.entrypoint.clone_from(&image.entrypoint);
         }
     }
-    config.healthcheck = healthcheck(config.healthcheck.take(), image.healthcheck.as_ref());
+    config.healthcheck = merge_healthcheck(config.healthcheck.take(), image.healthcheck.as_ref());
     for variable in &image.env {
         let key = variable.split('=').next().unwrap_or(variable);
         if !config
@@ -51,7 +51,7 @@ pub(crate) fn config(request: &CreateRequest, image: &ImageConfig, id: &str) -> 
 }
 
 /// Fills unset health check fields from the image.
-fn healthcheck(requested: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
+fn merge_healthcheck(requested: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
     let (Some(mut requested), Some(image)) = (requested.clone(), image) else {
         return requested.or_else(|| image.cloned());
     };
@@ -72,14 +72,14 @@ fn healthcheck(requested: Option<HealthConfig>, image: Option<&HealthConfig>) ->
     Some(requested)
 }
 
-fn take_if_empty(requested: &mut String, image: &str) {
+fn inherit_if_empty(requested: &mut String, image: &str) {
     if requested.is_empty() {
         image.clone_into(requested);
     }
 }
 
 /// The request's `HostConfig`, with defaults applied.
-pub(crate) fn host_config(request: &CreateRequest) -> HostConfig {
+pub(crate) fn host_config_with_defaults(request: &CreateRequest) -> HostConfig {
     let mut host = request.host_config.clone();
     let fill = |text: &mut String, value: &str| {
         if text.is_empty() {
@@ -119,7 +119,7 @@ mod tests {
 
     fn merged(request: &str, image: &str) -> ContainerConfig {
         let request = serde_json::from_str(request).expect("a request");
-        config(
+        merge_config(
             &request,
             &serde_json::from_str(image).expect("an image"),
             &"0123456789abcdef".repeat(4),
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn host_config_gets_defaults() {
         let request = serde_json::from_str(r#"{"HostConfig":{"Memory":10,"MemorySwappiness":-1,"PidsLimit":0}}"#);
-        let host = host_config(&request.expect("a request"));
+        let host = host_config_with_defaults(&request.expect("a request"));
         assert_eq!(
             (host.memory_swap, host.memory_swappiness, host.pids_limit),
             (20, None, None)

@@ -22,7 +22,7 @@ pub(crate) struct Names {
 
 impl Names {
     /// The id that holds a name.
-    pub(crate) fn holder(&self, name: &str) -> Option<&str> {
+    pub(crate) fn id_by_name(&self, name: &str) -> Option<&str> {
         self.by_name.get(name).map(String::as_str)
     }
 
@@ -64,7 +64,7 @@ impl Names {
         {
             return Ok(id);
         }
-        if let Some(id) = self.holder(reference.strip_prefix('/').unwrap_or(reference)) {
+        if let Some(id) = self.id_by_name(reference.strip_prefix('/').unwrap_or(reference)) {
             return Ok(id);
         }
         if reference.is_empty() {
@@ -95,7 +95,7 @@ pub(crate) fn is_valid(name: &str) -> bool {
 }
 
 /// 64 hexadecimal digits from 32 random bytes.
-pub(crate) fn id_from(random: &[u8; 32]) -> String {
+pub(crate) fn id_from_random_bytes(random: &[u8; 32]) -> String {
     use std::fmt::Write as _;
     random.iter().fold(String::with_capacity(64), |mut id, byte| {
         write!(id, "{byte:02x}").expect("writing to a String cannot fail");
@@ -130,7 +130,11 @@ mod tests {
 
     #[test]
     fn resolves_names_ids_and_prefixes() {
-        let ids = [id_from(&[0xaa; 32]), id_from(&[0xab; 32]), id_from(&[0xcc; 32])];
+        let ids = [
+            id_from_random_bytes(&[0xaa; 32]),
+            id_from_random_bytes(&[0xab; 32]),
+            id_from_random_bytes(&[0xcc; 32]),
+        ];
         let mut names = Names::default();
         names.reserve("web", &ids[0]);
         names.reserve("cc", &ids[1]);
@@ -151,7 +155,7 @@ mod tests {
         for _ in 0..3 {
             let name = names.generate(5);
             assert!(is_valid(&name));
-            assert_eq!(names.holder(&name), None);
+            assert_eq!(names.id_by_name(&name), None);
             names.reserve(&name, "x");
         }
     }

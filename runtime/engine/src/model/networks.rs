@@ -17,7 +17,7 @@ use crate::model::names::SHORT_ID_LEN;
 use crate::model::network_failure::{MAX_NETWORKS, NetworkFailure};
 use crate::model::subnet::Subnet;
 
-pub(crate) use attachment::{attachments, normalize_pseudo_networks};
+pub(crate) use attachment::{normalize_pseudo_networks, requested_attachments};
 pub(crate) use spec::{NetworkSpec, resolve_network};
 
 /// Names and IDs of the predefined `host` and `none` networks.
@@ -98,7 +98,7 @@ pub struct Network {
     /// The user specified the subnet.
     pub(crate) chosen: bool,
     /// The IPv6 configuration.
-    pub ipv6: Option<Network6>,
+    pub ipv6: Option<Ipv6NetworkConfig>,
 }
 
 impl Network {
@@ -116,7 +116,7 @@ impl Network {
 
 /// The IPv6 part of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Network6 {
+pub struct Ipv6NetworkConfig {
     /// Network address and prefix length.
     pub subnet: (Ipv6Addr, u8),
     /// The bridge's own address.
@@ -179,17 +179,17 @@ impl Entry {
     }
 }
 
-impl Network6 {
+impl Ipv6NetworkConfig {
     /// Whether a container may have this address.
     fn is_assignable(&self, address: Ipv6Addr) -> bool {
-        masked6(address, self.subnet.1) == self.subnet.0
+        ipv6_network_address(address, self.subnet.1) == self.subnet.0
             && address != self.subnet.0
             && address != self.gateway
             && !self.kept.values().any(|kept| *kept == address)
     }
 
     /// The first free address in the range or, without a range, the one at the same offset as the IPv4 address.
-    fn choose(
+    fn choose_address(
         &self,
         subnet: (Ipv4Addr, u8),
         address: Ipv4Addr,
@@ -206,7 +206,7 @@ impl Network6 {
 }
 
 impl Network {
-    fn pool(&self) -> Pool {
+    fn new_address_pool(&self) -> Pool {
         let kept = self.kept.values().copied().chain([self.gateway]);
         let kept = kept.chain(self.name_server());
         Pool::with_range(self.subnet, self.range, kept)
@@ -252,7 +252,7 @@ impl Network {
             IpAddr::V4(address) => overlap(self.subnet, (address, 32)),
             IpAddr::V6(address) => {
                 let subnet = self.ipv6.as_ref().map(|ipv6| ipv6.subnet);
-                subnet.is_some_and(|(first, prefix_len)| masked6(address, prefix_len) == first)
+                subnet.is_some_and(|(first, prefix_len)| ipv6_network_address(address, prefix_len) == first)
             }
         }
     }
@@ -289,7 +289,7 @@ impl Networks {
     /// Adds a network.
     pub(crate) fn insert(&mut self, network: Network, phase: NetworkPhase) {
         let entry = Entry {
-            pool: network.pool(),
+            pool: network.new_address_pool(),
             owners: BTreeMap::new(),
             phase,
             network,
@@ -299,7 +299,7 @@ impl Networks {
     }
 
     /// A counter incremented whenever a network is added, removed or changes phase.
-    pub(crate) fn changes(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         self.changes
     }
 
@@ -326,7 +326,7 @@ impl Networks {
     }
 
     /// All usable networks, sorted by name.
-    pub(crate) fn ready(&self) -> Vec<&Network> {
+    pub(crate) fn ready_networks(&self) -> Vec<&Network> {
         let ready = self.by_id.values().filter(|entry| entry.phase == NetworkPhase::Ready);
         let mut all: Vec<&Network> = ready.map(|entry| &entry.network).collect();
         all.sort_by(|one, other| one.name.cmp(&other.name));
@@ -335,7 +335,7 @@ impl Networks {
 
     /// Finds a network by full ID, then name, then ID prefix.
     pub(crate) fn find(&self, reference: &str) -> Result<&Network, NetworkFailure> {
-        let ready = self.ready();
+        let ready = self.ready_networks();
         let exact = ready.iter().find(|network| network.id == reference);
         let named = || ready.iter().find(|network| network.name == reference);
         if let Some(network) = exact.or_else(named) {
@@ -355,7 +355,7 @@ impl Networks {
     }
 
     /// Rejects a new network if its name is reserved or taken, or the limit is reached.
-    pub(crate) fn check_new(&self, name: &str) -> Result<(), NetworkFailure> {
+    pub(crate) fn check_can_create(&self, name: &str) -> Result<(), NetworkFailure> {
         if PSEUDO_NETWORKS.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE].contains(&name) {
             return Err(NetworkFailure::PredefinedName(name.to_owned()));
         }
@@ -379,7 +379,7 @@ impl Networks {
         let mut all = self.by_id.values().filter_map(|entry| entry.network.ipv6.as_ref());
         all.any(|network| {
             let shorter = network.subnet.1.min(subnet.1);
-            masked6(network.subnet.0, shorter) == masked6(subnet.0, shorter)
+            ipv6_network_address(network.subnet.0, shorter) == ipv6_network_address(subnet.0, shorter)
         })
     }
 
@@ -392,7 +392,7 @@ impl Networks {
     }
 
     /// A name for the interface of a new network.
-    pub(crate) fn interface(&self, own: &str, id: &str) -> String {
+    pub(crate) fn new_bridge_name(&self, own: &str, id: &str) -> String {
         let prefix: String = own.chars().take(INTERFACE_PREFIX_LEN).collect();
         let digits = MAX_INTERFACE_NAME_LEN - prefix.len();
         let used = |name: &String| self.by_id.values().any(|entry| entry.network.bridge == *name);
@@ -433,7 +433,7 @@ impl Networks {
                 Some(candidate) => {
                     Some(candidate).filter(|candidate| ipv6.is_assignable(*candidate) && is_free(*candidate))
                 }
-                None => ipv6.choose(network.subnet, address, is_free),
+                None => ipv6.choose_address(network.subnet, address, is_free),
             };
             (ipv6, candidate)
         }) {
@@ -448,7 +448,7 @@ impl Networks {
                 return Err(NetworkFailure::AddressTaken);
             }
         };
-        let mac = attachment.mac.unwrap_or_else(|| mac_of(address));
+        let mac = attachment.mac.unwrap_or_else(|| mac_from_ipv4(address));
         let owner = Owner {
             container: container.to_owned(),
             endpoint_id: endpoint_id.clone(),
@@ -488,7 +488,7 @@ impl Networks {
                 container: container.to_owned(),
                 endpoint_id: address.endpoint_id.clone(),
             };
-            for taken in address.all() {
+            for taken in address.ip_addresses() {
                 entry.owners.insert(taken, owner.clone());
             }
             entry.pool.reserve(address.address);
@@ -498,7 +498,7 @@ impl Networks {
     /// Releases an address, unless a newer endpoint of the same container has taken it over.
     pub(crate) fn release(&mut self, address: &Address) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
-            for ip in address.all() {
+            for ip in address.ip_addresses() {
                 let owner = entry.owners.get(&ip);
                 if owner.is_some_and(|owner| owner.endpoint_id != address.endpoint_id) {
                     continue;
@@ -513,7 +513,7 @@ impl Networks {
 }
 
 /// The IPv6 address at the same subnet offset as an IPv4 address.
-fn ipv6_at_same_offset(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
+fn ipv6_at_same_offset(ipv6: &Ipv6NetworkConfig, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
     let offset = u32::from(address) - u32::from(network);
     // On overflow the address wraps out of the subnet and is rejected.
     let at = |offset: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(offset));
@@ -527,7 +527,7 @@ fn ipv6_at_same_offset(ipv6: &Network6, (network, _): (Ipv4Addr, u8), address: I
 }
 
 /// Clears the host bits of an IPv6 address.
-pub(crate) fn masked6(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
+pub(crate) fn ipv6_network_address(address: Ipv6Addr, prefix_len: u8) -> Ipv6Addr {
     let mask = u128::MAX.checked_shl(128 - u32::from(prefix_len.min(128))).unwrap_or(0);
     Ipv6Addr::from(u128::from(address) & mask)
 }
@@ -540,7 +540,7 @@ fn veth_name(container: &str, endpoint_id: &str) -> String {
 }
 
 /// Derives a stable, locally administered MAC address from an IP address.
-pub(crate) fn mac_of(address: Ipv4Addr) -> [u8; 6] {
+pub(crate) fn mac_from_ipv4(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
 }

@@ -14,7 +14,7 @@ pub(crate) const TICKS_PER_SECOND: u64 = 100;
 const PAGE_BYTES: u64 = 4096;
 
 /// Command lines are truncated to this many bytes.
-const MAX_COMMAND: usize = 64 * 1024;
+const MAX_COMMAND_LINE_BYTES: usize = 64 * 1024;
 
 /// A process as described by `/proc`. Times are in ticks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Host {
     pub(crate) fn new(stat: &str, passwd: &str, memory: u64, now: i64) -> Self {
         let booted = stat.lines().find_map(|line| line.strip_prefix("btime "));
         Self {
-            users: users(passwd),
+            users: parse_passwd(passwd),
             booted: booted.and_then(|text| text.trim().parse().ok()).unwrap_or_default(),
             now: u64::try_from(now.div_euclid(crate::model::clock::NANOS_PER_SECOND)).unwrap_or_default(),
             memory,
@@ -68,7 +68,7 @@ impl Host {
     }
 }
 
-fn users(passwd: &str) -> BTreeMap<u32, String> {
+fn parse_passwd(passwd: &str) -> BTreeMap<u32, String> {
     let user = |line: &str| {
         let mut fields = line.split(':');
         let (name, uid) = (fields.next()?, fields.nth(1)?);
@@ -95,7 +95,7 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
         values.split_whitespace().nth(1)?.parse::<u32>().ok()
     };
     let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
-    let arguments = &arguments[..arguments.len().min(MAX_COMMAND)];
+    let arguments = &arguments[..arguments.len().min(MAX_COMMAND_LINE_BYTES)];
     let cmdline = String::from_utf8_lossy(arguments).replace('\0', " ");
     let command = match cmdline.trim_end() {
         "" => format!("[{name}]"),

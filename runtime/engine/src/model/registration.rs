@@ -8,7 +8,7 @@ use tokio::sync::watch;
 pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 
 /// The last list that the announcer processed; `None` without an announcer.
-pub(crate) type Confirmed = Option<AnnounceResult>;
+pub(crate) type LastAnnounceResult = Option<AnnounceResult>;
 
 /// The announcer's result for a registration list.
 #[derive(Debug, Clone, Default)]
@@ -22,12 +22,12 @@ pub(crate) struct AnnounceResult {
 
 /// Hands out a [`Confirmation`] to each successive announcer.
 #[derive(Debug, Clone)]
-pub struct Confirmations(pub(crate) Arc<watch::Sender<Confirmed>>);
+pub struct Confirmations(pub(crate) Arc<watch::Sender<LastAnnounceResult>>);
 
 impl Confirmations {
     /// Attaches the current announcer.
     #[must_use]
-    pub fn begin(&self) -> Confirmation {
+    pub fn attach_announcer(&self) -> Confirmation {
         Confirmation::new(Arc::clone(&self.0))
     }
 }
@@ -35,21 +35,21 @@ impl Confirmations {
 /// Lets the announcer acknowledge registration lists. While it exists, starts and stops of registered
 /// containers briefly wait for that.
 #[derive(Debug)]
-pub struct Confirmation(Arc<watch::Sender<Confirmed>>);
+pub struct Confirmation(Arc<watch::Sender<LastAnnounceResult>>);
 
 impl Confirmation {
-    pub(crate) fn new(confirmed: Arc<watch::Sender<Confirmed>>) -> Self {
+    pub(crate) fn new(confirmed: Arc<watch::Sender<LastAnnounceResult>>) -> Self {
         confirmed.send_replace(Some(AnnounceResult::default()));
         Self(confirmed)
     }
 
     /// Reports that the store matches this list exactly.
-    pub fn applied(&self, registrations: Registrations) {
+    pub fn report_applied(&self, registrations: Registrations) {
         self.report(registrations, false);
     }
 
     /// Reports that the list cannot be applied now because the store is unavailable.
-    pub fn failed(&self, registrations: Registrations) {
+    pub fn report_store_unavailable(&self, registrations: Registrations) {
         self.report(registrations, true);
     }
 

@@ -29,7 +29,7 @@ pub(crate) enum Policy {
 
 impl Policy {
     /// Unknown policy names were already rejected.
-    pub(crate) fn of(policy: &RestartPolicy) -> Self {
+    pub(crate) fn from_api(policy: &RestartPolicy) -> Self {
         match policy.name.as_str() {
             "always" => Self::Always,
             "unless-stopped" => Self::UnlessStopped,
@@ -77,7 +77,7 @@ impl RestartState {
     }
 
     /// Resumes with an existing restart count.
-    pub(crate) fn resumed(policy: Policy, count: u64) -> Self {
+    pub(crate) fn with_restart_count(policy: Policy, count: u64) -> Self {
         Self {
             count,
             ..Self::new(policy)
@@ -137,7 +137,7 @@ impl RestartState {
     }
 
     /// The delay until the next restart in milliseconds, or `None` if there is no restart.
-    pub(crate) fn next(&mut self) -> Option<u64> {
+    pub(crate) fn next_restart_delay_ms(&mut self) -> Option<u64> {
         if !self.should_restart() {
             return None;
         }
@@ -166,7 +166,7 @@ mod tests {
         let mut delays = Vec::new();
         for _ in 0..12 {
             restarts.record_exit(0, 1);
-            delays.extend(restarts.next());
+            delays.extend(restarts.next_restart_delay_ms());
         }
         assert_eq!(
             delays,
@@ -175,11 +175,11 @@ mod tests {
             ]
         );
         restarts.record_exit(0, STABLE_RUN_NANOS);
-        assert_eq!((restarts.next(), restarts.count()), (Some(100), 13));
+        assert_eq!((restarts.next_restart_delay_ms(), restarts.count()), (Some(100), 13));
         restarts.mark_manually_stopped();
-        assert_eq!(restarts.next(), None);
+        assert_eq!(restarts.next_restart_delay_ms(), None);
         restarts.reset();
-        assert_eq!((restarts.count(), restarts.next()), (0, Some(100)));
+        assert_eq!((restarts.count(), restarts.next_restart_delay_ms()), (0, Some(100)));
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         let mut delays = Vec::new();
         for _ in 0..10 {
             restarts.record_failed_start();
-            delays.extend(restarts.next());
+            delays.extend(restarts.next_restart_delay_ms());
         }
         assert_eq!(delays, [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000]);
     }
@@ -197,14 +197,14 @@ mod tests {
     fn on_failure_respects_retry_limit() {
         let mut restarts = RestartState::new(Policy::OnFailure(2));
         restarts.record_exit(0, 1);
-        assert_eq!(restarts.next(), None);
+        assert_eq!(restarts.next_restart_delay_ms(), None);
         restarts.record_exit(1, 1);
-        assert!(restarts.next().is_some() && restarts.next().is_some());
-        assert_eq!(restarts.next(), None);
-        let mut resumed = RestartState::resumed(Policy::OnFailure(2), 1);
+        assert!(restarts.next_restart_delay_ms().is_some() && restarts.next_restart_delay_ms().is_some());
+        assert_eq!(restarts.next_restart_delay_ms(), None);
+        let mut resumed = RestartState::with_restart_count(Policy::OnFailure(2), 1);
         resumed.record_exit(1, 1);
-        assert!(resumed.next().is_some() && resumed.next().is_none());
-        assert_eq!(RestartState::new(Policy::Never).next(), None);
+        assert!(resumed.next_restart_delay_ms().is_some() && resumed.next_restart_delay_ms().is_none());
+        assert_eq!(RestartState::new(Policy::Never).next_restart_delay_ms(), None);
     }
 
     #[test]

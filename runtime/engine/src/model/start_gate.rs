@@ -8,36 +8,36 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Resolves to whether a held container may start.
-pub type Verdict = Pin<Box<dyn Future<Output = bool> + Send>>;
+pub type StartDecision = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 /// Knows which containers may have moved while the engine was down.
 pub trait StartGate: Debug + Send + Sync {
     /// Called before the engine starts this container at boot. `None` lets it start immediately.
-    fn hold(&self, id: &str) -> Option<Verdict>;
+    fn defer_start(&self, id: &str) -> Option<StartDecision>;
 
     /// Whether to start a stopped container at boot although its restart policy would not. `was_interrupted`:
     /// it was running under the previous engine and did not exit cleanly.
-    fn resumes(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
+    fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
 
     /// Whether the cluster has placed a container. One that a client has stopped then stays stopped, also with `--restart always`.
     fn is_placed(&self, id: &str) -> bool;
 
     /// Whether prune must keep a stopped container because it is moving or waiting to start.
-    fn is_needed(&self, id: &str) -> bool;
+    fn is_protected_from_prune(&self, id: &str) -> bool;
 
     /// Whether the container is being stopped for a move to another host, and so must not start here.
-    fn is_leaving(&self, id: &str) -> bool;
+    fn is_moving_away(&self, id: &str) -> bool;
 
     /// The settings or the state of a container have changed, perhaps without an event.
-    fn changed(&self, id: &str);
+    fn on_container_changed(&self, id: &str);
 
     /// Called once the engine has started the container or decided not to.
-    fn passed(&self, id: &str);
+    fn on_start_decided(&self, id: &str);
 
     /// Fencing deadline of a container that must never run twice, as time since boot. It is killed then and
     /// cannot start afterwards.
-    fn deadline(&self, id: &str) -> Option<Duration>;
+    fn fencing_deadline(&self, id: &str) -> Option<Duration>;
 
     /// Watches all fencing deadlines as they are extended. A container removed from the map keeps running without one.
-    fn deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>>;
+    fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>>;
 }

@@ -4,7 +4,7 @@ use berth_plan::PlanError;
 use berth_wire::docker::HostConfig;
 
 /// Merges an update into a `HostConfig`; zero and empty values mean unchanged.
-pub(crate) fn merged(old: &HostConfig, changes: &HostConfig) -> Result<HostConfig, PlanError> {
+pub(crate) fn apply_update(old: &HostConfig, changes: &HostConfig) -> Result<HostConfig, PlanError> {
     let mut new = old.clone();
     let number = |own: &mut i64, changes: i64| {
         if changes != 0 {
@@ -79,18 +79,19 @@ fn check_cpus(old: &HostConfig, changes: &HostConfig) -> Result<(), PlanError> {
 mod tests {
     use super::*;
 
-    fn host(text: &str) -> HostConfig {
+    fn parse_host_config(text: &str) -> HostConfig {
         serde_json::from_str(text).expect("a host configuration")
     }
 
     #[test]
     fn omitted_fields_are_unchanged() {
-        let old =
-            host(r#"{"Memory":10,"MemorySwap":20,"PidsLimit":5,"CpusetCpus":"0","RestartPolicy":{"Name":"always"}}"#);
-        assert_eq!(merged(&old, &host("{}")), Ok(old.clone()));
-        let new = merged(
+        let old = parse_host_config(
+            r#"{"Memory":10,"MemorySwap":20,"PidsLimit":5,"CpusetCpus":"0","RestartPolicy":{"Name":"always"}}"#,
+        );
+        assert_eq!(apply_update(&old, &parse_host_config("{}")), Ok(old.clone()));
+        let new = apply_update(
             &old,
-            &host(r#"{"Memory":15,"PidsLimit":0,"CpusetCpus":"1","RestartPolicy":{"Name":"no"}}"#),
+            &parse_host_config(r#"{"Memory":15,"PidsLimit":0,"CpusetCpus":"1","RestartPolicy":{"Name":"no"}}"#),
         )
         .expect("new options");
         assert_eq!((new.memory, new.memory_swap, new.pids_limit), (15, 20, Some(0)));
@@ -102,7 +103,8 @@ mod tests {
 
     #[test]
     fn conflicting_options_are_rejected() {
-        let is_rejected = |old: &str, changes: &str| merged(&host(old), &host(changes)).is_err();
+        let is_rejected =
+            |old: &str, changes: &str| apply_update(&parse_host_config(old), &parse_host_config(changes)).is_err();
         assert!(is_rejected(r#"{"MemorySwap":20}"#, r#"{"Memory":30}"#));
         assert!(!is_rejected(r#"{"MemorySwap":20}"#, r#"{"Memory":30,"MemorySwap":60}"#));
         assert!(is_rejected(r#"{"NanoCpus":1}"#, r#"{"CpuQuota":1}"#));

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
-use crate::model::boot_order::{Dependencies, uses_others};
-use crate::model::inputs::Change;
+use crate::model::boot_order::{Dependencies, depends_on_other_containers};
+use crate::model::inputs::LifecycleOperation;
 use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
 
@@ -31,19 +31,19 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         .map(|container| {
             (
                 container.id.as_str(),
-                Dependencies::of(container, all.iter().map(|other| &**other)),
+                Dependencies::for_container(container, all.iter().map(|other| &**other)),
             )
         })
         .collect();
     let due: BTreeSet<String> = ids.iter().cloned().collect();
     let (unblocked, waiting): (Vec<_>, Vec<_>) = ids
         .iter()
-        .map(|id| (id, gate.and_then(|gate| gate.hold(id))))
+        .map(|id| (id, gate.and_then(|gate| gate.defer_start(id))))
         .partition(|(id, verdict)| {
             verdict.is_none() && dependencies.get(id.as_str()).is_none_or(Dependencies::is_empty)
         });
     let unblocked = async {
-        let dependents = all.iter().filter(|container| uses_others(container));
+        let dependents = all.iter().filter(|container| depends_on_other_containers(container));
         let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();
         let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
         // A container with links or shared namespaces starts a new batch, so that older ones are running by then.
@@ -58,7 +58,7 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
             if let Some(verdict) = verdict
                 && !verdict.await
             {
-                return gate.into_iter().for_each(|gate| gate.passed(id));
+                return gate.into_iter().for_each(|gate| gate.on_start_decided(id));
             }
             if let Some(dependencies) = dependencies {
                 let met =
@@ -74,11 +74,14 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
 }
 
 async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
-    if let Err(error) = handle.change(id, Change::StartByPolicy).await {
+    if let Err(error) = handle
+        .apply_lifecycle_operation(id, LifecycleOperation::StartByPolicy)
+        .await
+    {
         tracing::warn!(container = id, %error, "container was not started with the engine");
     }
     if let Some(gate) = gate {
-        gate.passed(id);
+        gate.on_start_decided(id);
     }
 }
 

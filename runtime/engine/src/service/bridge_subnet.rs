@@ -17,7 +17,7 @@ use crate::model::error::EngineError;
 use crate::model::subnet::Subnet;
 
 /// The file in the data directory that stores the selected subnet.
-const FILE: &str = "subnet";
+const SUBNET_FILE: &str = "subnet";
 
 /// The fixed subnet of older engine versions.
 const LEGACY_SUBNET: Subnet = Subnet {
@@ -43,7 +43,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
     if let Some(requested) = &config.subnet {
         return Ok(requested.parse()?);
     }
-    let path = config.data_dir.join(FILE);
+    let path = config.data_dir.join(SUBNET_FILE);
     let failed = |action: &'static str| {
         let path = path.clone();
         move |source| EngineError::Path { path, action, source }
@@ -59,7 +59,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
     let chosen = if has_run {
         LEGACY_SUBNET
     } else {
-        first_subnet(config, is_lost)?
+        select_initial_subnet(config, is_lost)?
     };
     write_atomically(&path, format!("{chosen}\n").as_bytes()).map_err(failed("writing"))?;
     Ok(chosen)
@@ -67,7 +67,7 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
 
 /// Reuses an existing bridge's subnet, or picks the first free one from a host-specific offset, so that
 /// container addresses tend to be unique across hosts.
-fn first_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineError> {
+fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineError> {
     let failed = |error: berth_exec::NetworkError| EngineError::Host(error.into());
     if let Some(existing) = subnet_of_bridge(&config.bridge).map_err(failed)? {
         return Ok(Subnet {
@@ -89,7 +89,7 @@ fn first_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineEr
         [] => &POOLS[..],
         pools => pools,
     };
-    Ok(choose(pools, &taken, start))
+    Ok(choose_free_subnet(pools, &taken, start))
 }
 
 fn machine_id(text: &str) -> Option<String> {
@@ -107,7 +107,7 @@ fn start_offset(machine: &str, bridge: &str) -> u64 {
 }
 
 /// The first free subnet at or after `start`.
-fn choose(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -> Subnet {
+fn choose_free_subnet(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -> Subnet {
     let subnets = pools.iter().flat_map(|pool| pool.subnets(start));
     let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
     let preferred = subnets.clone().next().unwrap_or(LEGACY_SUBNET);
@@ -127,38 +127,43 @@ mod tests {
 
     use super::*;
 
-    fn taken(address: [u8; 4], prefix_len: u8) -> UsedSubnet {
+    fn used_subnet(address: [u8; 4], prefix_len: u8) -> UsedSubnet {
         UsedSubnet {
             address: address.into(),
             prefix_len,
         }
     }
 
-    fn chosen(taken: &[UsedSubnet], start: u64) -> String {
-        choose(&POOLS, taken, start).to_string()
+    fn chosen_subnet(taken: &[UsedSubnet], start: u64) -> String {
+        choose_free_subnet(&POOLS, taken, start).to_string()
     }
 
     #[test]
     fn the_first_free_subnet_is_taken() {
-        assert_eq!(chosen(&[], 0), "172.24.0.0/20");
-        assert_eq!(chosen(&[], 127), "172.31.240.0/20");
-        assert_eq!(chosen(&[], 128 + 17), "172.25.16.0/20");
-        let vpn = taken([172, 24, 4, 7], 24);
-        assert_eq!(chosen(&[vpn], 0), "172.24.16.0/20");
+        assert_eq!(chosen_subnet(&[], 0), "172.24.0.0/20");
+        assert_eq!(chosen_subnet(&[], 127), "172.31.240.0/20");
+        assert_eq!(chosen_subnet(&[], 128 + 17), "172.25.16.0/20");
+        let vpn = used_subnet([172, 24, 4, 7], 24);
+        assert_eq!(chosen_subnet(&[vpn], 0), "172.24.16.0/20");
         // The search wraps around.
-        assert_eq!(chosen(&[vpn, taken([172, 31, 0, 0], 16)], 127), "172.24.16.0/20");
-        let old = taken([172, 29, 0, 1], 16);
-        assert_eq!(chosen(&[old], 5 * 16 + 3), "172.30.0.0/20");
-        let office = taken([172, 16, 0, 0], 12);
-        assert_eq!(chosen(&[office], 18), "192.168.32.0/20");
-        let all = [office, taken([192, 168, 0, 0], 16)];
-        assert_eq!(chosen(&all, 3), "172.24.48.0/20", "refused later");
+        assert_eq!(
+            chosen_subnet(&[vpn, used_subnet([172, 31, 0, 0], 16)], 127),
+            "172.24.16.0/20"
+        );
+        let old = used_subnet([172, 29, 0, 1], 16);
+        assert_eq!(chosen_subnet(&[old], 5 * 16 + 3), "172.30.0.0/20");
+        let office = used_subnet([172, 16, 0, 0], 12);
+        assert_eq!(chosen_subnet(&[office], 18), "192.168.32.0/20");
+        let all = [office, used_subnet([192, 168, 0, 0], 16)];
+        assert_eq!(chosen_subnet(&all, 3), "172.24.48.0/20", "refused later");
     }
 
     #[test]
     fn start_offset_depends_on_host_and_bridge() {
         let machines = (0..64_u32).map(|number| format!("{number:032x}"));
-        let chosen: BTreeSet<String> = machines.map(|id| chosen(&[], start_offset(&id, "berth0"))).collect();
+        let chosen: BTreeSet<String> = machines
+            .map(|id| chosen_subnet(&[], start_offset(&id, "berth0")))
+            .collect();
         assert!(chosen.len() > 32, "{chosen:?}");
         let machine = "3d1219c7c4c5404aaa1f6d2a48adfda4";
         assert_eq!(start_offset(machine, "berth0"), start_offset(machine, "berth0"));

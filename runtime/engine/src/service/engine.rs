@@ -11,13 +11,13 @@ use berth_registry::Registries;
 use tokio::sync::{mpsc, watch};
 
 use crate::host::actions::{self, Actions, InitProgram, PortAllocator, Shared};
-use crate::host::claims::Claims;
+use crate::host::claims::EngineDirectoryLocks;
 use crate::host::directories::Directories;
 use crate::host::dns::{ContainerAddresses, Resolvers};
 use crate::host::reconcile;
 use crate::host::relays::Relays;
 use crate::host::rootfs_locks::RootfsLocks;
-use crate::host::roots::Roots;
+use crate::host::roots::RootfsMounts;
 use crate::host::service_links::ServiceLinks;
 use crate::host::start_priority::StartTracker;
 use crate::host::users;
@@ -25,14 +25,14 @@ use crate::host::volumes::Volumes;
 use crate::model::config::EngineConfig;
 use crate::model::error::EngineError;
 use crate::model::execs::Execs;
-use crate::model::inputs::{Change, Input};
+use crate::model::inputs::{Input, LifecycleOperation};
 use crate::model::networks::{Network, Networks};
-use crate::model::registration::{Confirmations, Confirmed, Registrations};
+use crate::model::registration::{Confirmations, LastAnnounceResult, Registrations};
 use crate::model::subnet::Subnet;
 use crate::service::boot;
 use crate::service::engine_handle::EngineHandle;
 use crate::service::engine_id::load_or_create_id;
-use crate::service::event_loop::{Announced, DnsState, EventLoop, PendingReplies};
+use crate::service::event_loop::{DnsState, EventLoop, PendingReplies, RegistrationTracker};
 use crate::service::events::Events;
 use crate::service::handle::{Handle, INPUT_QUEUE_CAPACITY};
 use crate::service::records::Records;
@@ -41,7 +41,7 @@ use crate::service::restore::restore;
 use crate::service::startup_claims::{StartupClaims, containers_dir};
 
 /// The built-in image's name.
-const BUILTIN: &str = "berth/hello:latest";
+const BUILTIN_IMAGE_NAME: &str = "berth/hello:latest";
 
 /// What happens to running containers when the engine stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,25 +57,25 @@ pub enum ShutdownMode {
 pub struct Engine {
     handle: EngineHandle,
     registrations: watch::Receiver<Registrations>,
-    confirmed: Arc<watch::Sender<Confirmed>>,
+    confirmed: Arc<watch::Sender<LastAnnounceResult>>,
     event_loop: JoinHandle<()>,
     /// Running containers that have no record.
     orphans: Vec<String>,
-    _claims: Arc<Claims>,
+    _claims: Arc<EngineDirectoryLocks>,
 }
 
 /// The result of the blocking part of startup.
-struct Prepared {
+struct PreparedEngine {
     event_loop: EventLoop,
     actions: Actions,
     host_info: Arc<HostFeatures>,
     events: Arc<Events>,
     registrations: watch::Receiver<Registrations>,
-    confirmed: Arc<watch::Sender<Confirmed>>,
+    confirmed: Arc<watch::Sender<LastAnnounceResult>>,
     to_remove: Vec<String>,
     due: Vec<String>,
     orphans: Vec<String>,
-    claims: Arc<Claims>,
+    claims: Arc<EngineDirectoryLocks>,
     id: String,
 }
 
@@ -206,9 +206,9 @@ impl ClosedEngine {
 async fn stop_all(handle: &Handle, ids: &[String]) {
     let stops = ids.iter().map(|id| async move {
         if let Err(error) = handle
-            .change(
+            .apply_lifecycle_operation(
                 id,
-                Change::Stop {
+                LifecycleOperation::Stop {
                     signal: None,
                     grace: None,
                 },
@@ -229,11 +229,11 @@ async fn remove_outdated_builtins(handle: EngineHandle) {
 
 async fn remove_all(handle: Handle, ids: Vec<String>) {
     for id in ids {
-        let removal = Change::Remove {
+        let removal = LifecycleOperation::Remove {
             force: true,
             volumes: false,
         };
-        if let Err(error) = handle.change(&id, removal).await {
+        if let Err(error) = handle.apply_lifecycle_operation(&id, removal).await {
             tracing::warn!(container = id, %error, "container was not removed");
         }
     }
@@ -245,10 +245,10 @@ fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<Imag
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
     // A hidden setting for tests that never run this image: a small program saves copying and hashing the binary.
     let stub = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
-    images.with_builtin(stub.as_ref().unwrap_or(&config.executable), BUILTIN)
+    images.with_builtin(stub.as_ref().unwrap_or(&config.executable), BUILTIN_IMAGE_NAME)
 }
 
-fn load_profile() {
+fn load_apparmor_profile() {
     if let Err(error) = berth_exec::load_default_profile() {
         tracing::warn!(%error, "containers run without an AppArmor profile");
     }
@@ -258,10 +258,10 @@ fn prepare(
     config: &EngineConfig,
     runtime: tokio::runtime::Handle,
     inputs: mpsc::WeakSender<Input>,
-) -> Result<Prepared, EngineError> {
+) -> Result<PreparedEngine, EngineError> {
     let claimed = StartupClaims::acquire(config)?;
     let (subnet, starts) = (claimed.subnet, Arc::new(StartTracker::default()));
-    load_profile();
+    load_apparmor_profile();
     let (host_info, users) = users::probe_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
@@ -276,7 +276,7 @@ fn prepare(
             users,
             volumes,
             views: RootfsLocks::default(),
-            roots: Roots::default(),
+            roots: RootfsMounts::default(),
             starts,
             init: InitProgram::new(config.executable.clone(), config.data_dir.join("init")),
             facts: Arc::clone(&host_info),
@@ -293,7 +293,7 @@ fn prepare(
             mtu: config.mtu,
         }),
     };
-    let (networks, recovered) = take_over(config, subnet, &mut records, adopted, &actions)?;
+    let (networks, recovered) = recover_previous_state(config, subnet, &mut records, adopted, &actions)?;
     reconcile::spawn(&actions.shared, &claims).map_err(EngineError::Thread)?;
     let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
@@ -313,10 +313,10 @@ fn prepare(
         last_ticket: 0,
         closed: false,
         dns_state: DnsState::default(),
-        announced: Announced::default(),
+        announced: RegistrationTracker::default(),
         records_due: false,
     };
-    Ok(Prepared {
+    Ok(PreparedEngine {
         event_loop,
         actions,
         host_info,
@@ -332,7 +332,7 @@ fn prepare(
 }
 
 /// Restores networks and adopts running containers from the previous engine.
-fn take_over(
+fn recover_previous_state(
     config: &EngineConfig,
     subnet: Subnet,
     records: &mut Records,
@@ -357,7 +357,7 @@ fn open_launcher(
     config: &EngineConfig,
     claimed: StartupClaims,
     inputs: mpsc::WeakSender<Input>,
-) -> Result<(Launcher, Vec<AdoptedContainer>, Arc<Claims>), EngineError> {
+) -> Result<(Launcher, Vec<AdoptedContainer>, Arc<EngineDirectoryLocks>), EngineError> {
     let StartupClaims {
         claims,
         subnet,

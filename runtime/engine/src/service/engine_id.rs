@@ -8,11 +8,11 @@ use crate::host::atomic_write::write_atomically;
 use crate::host::random::random_bytes;
 
 /// The ID file in the data directory.
-const FILE: &str = "engine-id";
+const ENGINE_ID_FILE: &str = "engine-id";
 
 /// Loads or creates the engine's UUID. If it cannot be saved, as on a full disk, it lasts only for this run.
 pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
-    let path = data_dir.join(FILE);
+    let path = data_dir.join(ENGINE_ID_FILE);
     match fs::read_to_string(&path) {
         Ok(stored) if is_id(stored.trim()) => return stored.trim().to_owned(),
         Ok(_) => tracing::warn!(path = %path.display(), "invalid engine ID file; generating a new ID"),
@@ -60,7 +60,7 @@ mod tests {
         assert!(is_id(&id) && id.as_bytes()[14] == b'4', "{id}");
         assert_eq!(load_or_create_id(temp_dir.path()), id);
         assert_ne!(load_or_create_id(other.path()), id);
-        fs::write(temp_dir.path().join(FILE), "").expect("emptied");
+        fs::write(temp_dir.path().join(ENGINE_ID_FILE), "").expect("emptied");
         let new = load_or_create_id(temp_dir.path());
         assert_ne!(new, id);
         assert_eq!(load_or_create_id(temp_dir.path()), new);

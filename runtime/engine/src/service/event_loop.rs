@@ -44,13 +44,13 @@ use crate::model::inputs::{Command, Input, ProcessExit, Reply};
 use crate::model::lifecycle::{self, Lifecycle, Outcome, Phase, Ticket};
 use crate::model::names::Names;
 use crate::model::networks::Networks;
-use crate::model::registration::{Confirmed, Registration, Registrations};
+use crate::model::registration::{LastAnnounceResult, Registration, Registrations};
 use crate::model::restart::Policy;
 use crate::service::events::Events;
 use crate::service::records::Records;
 pub(crate) use dns::DnsState;
-pub(crate) use entries::Entries;
-pub(crate) use registrations::Announced;
+pub(crate) use entries::ContainerTable;
+pub(crate) use registrations::RegistrationTracker;
 pub(crate) use replies::PendingReplies;
 
 /// Maximum number of inputs per group commit. A reply waits for the rest of its batch.
@@ -59,7 +59,7 @@ const MAX_INPUTS_PER_FLUSH: usize = 64;
 /// The event loop's state.
 #[derive(Debug)]
 pub(crate) struct EventLoop {
-    pub(crate) containers: Entries,
+    pub(crate) containers: ContainerTable,
     pub(crate) names: Names,
     pub(crate) execs: Execs,
     pub(crate) networks: Networks,
@@ -68,7 +68,7 @@ pub(crate) struct EventLoop {
     pub(crate) events: Arc<Events>,
     pub(crate) registrations: watch::Sender<Registrations>,
     /// The announcer's latest acknowledgement of the registrations.
-    pub(crate) confirmed: watch::Receiver<Confirmed>,
+    pub(crate) confirmed: watch::Receiver<LastAnnounceResult>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
     /// Replies waiting for the next fsync.
     pub(crate) pending_replies: PendingReplies,
@@ -77,7 +77,7 @@ pub(crate) struct EventLoop {
     /// The state last published to the DNS resolvers.
     pub(crate) dns_state: DnsState,
     /// The state last published to the announcer.
-    pub(crate) announced: Announced,
+    pub(crate) announced: RegistrationTracker,
     /// The `RecordsDue` timer is armed.
     pub(crate) records_due: bool,
 }
@@ -130,7 +130,7 @@ impl Entry {
             Lifecycle::idle(auto_remove)
         };
         let run = &container.run;
-        let policy = Policy::of(&container.host_config.restart_policy);
+        let policy = Policy::from_api(&container.host_config.restart_policy);
         // The restart count survives an engine restart.
         let lifecycle = lifecycle.with_policy(policy, if running { run.restart_count } else { 0 });
         let drops_volumes = run.status == Status::Removing && run.drops_volumes;
@@ -165,7 +165,7 @@ impl Entry {
     }
 
     /// Uptime of the current run, in nanoseconds.
-    pub(crate) fn age(&self) -> i64 {
+    pub(crate) fn uptime_nanos(&self) -> i64 {
         i64::try_from(self.run_started.elapsed().as_nanos()).unwrap_or(i64::MAX)
     }
 }
@@ -173,9 +173,9 @@ impl Entry {
 impl EventLoop {
     /// Runs until it is halted or every sender is gone.
     pub(crate) fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
-        self.arm_probes();
+        self.schedule_all_probes();
         for id in self.containers.keys() {
-            self.send_log(id);
+            self.start_log_forwarding(id);
         }
         self.flush_or_schedule();
         while let Some(input) = inputs.blocking_recv() {
@@ -200,9 +200,9 @@ impl EventLoop {
 
     pub(crate) fn handle_input(&mut self, input: Input) {
         match input {
-            Input::Command(command) => self.command(command),
+            Input::Command(command) => self.handle_command(command),
             Input::Exited { id, exit } if !self.containers.contains_key(&id) => self.exec_exited(&id, exit.code),
-            Input::Exited { id, exit } => self.exited(&id, exit),
+            Input::Exited { id, exit } => self.on_exited(&id, exit),
             Input::ExecLaunched { id, result } => self.exec_launched(&id, result),
             Input::Planned {
                 id,
@@ -210,14 +210,14 @@ impl EventLoop {
                 ports,
                 recorded,
             } => {
-                let planned = self.planned(&id, *plan, ports);
+                let planned = self.persist_launch_plan(&id, *plan, ports);
                 // The launch may have been abandoned.
                 let _ = recorded.send(planned);
             }
             Input::Launched {
                 id,
                 result: Ok(launched),
-            } => self.launched(&id, launched),
+            } => self.on_launched(&id, launched),
             Input::Launched {
                 id,
                 result: Err(failure),
@@ -229,15 +229,15 @@ impl EventLoop {
                 reply,
             } => {
                 let changed = result.map_err(Failure::from);
-                let changed = changed.and_then(|()| self.options_changed(&id, &changes, true));
+                let changed = changed.and_then(|()| self.save_updated_options(&id, &changes, true));
                 self.reply_when_durable(reply, changed);
             }
             Input::Froze { id, ticket, done } => self.step(&id, lifecycle::Input::Froze { ticket, done }),
             Input::Thawed { id, ticket, done } => self.step(&id, lifecycle::Input::Thawed { ticket, done }),
-            Input::Cleaned { id } => self.cleaned(&id),
+            Input::Cleaned { id } => self.on_cleaned_up(&id),
             Input::Disconnected { addresses } => addresses.iter().for_each(|address| self.networks.release(address)),
-            Input::Network(input) => self.network_input(input),
-            Input::Hidden { id, done } => self.hidden(&id, done),
+            Input::Network(input) => self.handle_network_result(input),
+            Input::Hidden { id, done } => self.on_directory_tombstoned(&id, done),
             Input::RecordsDue => {
                 self.records_due = false;
                 self.flush();
@@ -246,22 +246,22 @@ impl EventLoop {
             Input::RestartDue { .. } if self.closed => {}
             Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
             Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
-            Input::Stuck { id, exits, reason } => self.stuck(&id, exits, reason),
+            Input::Stuck { id, exits, reason } => self.on_process_stuck(&id, exits, reason),
             Input::ReturnOverdue { id, exits } => self.expire_retained_registration(&id, exits),
-            Input::ProbeDue { id, number } => self.probe_due(&id, number),
+            Input::ProbeDue { id, number } => self.on_probe_due(&id, number),
             Input::Probed {
                 id,
                 number,
                 execs,
                 probed,
-            } => self.probed(&id, number, &execs, probed),
+            } => self.on_probe_finished(&id, number, &execs, probed),
             Input::Drained { id, number } => self.step(&id, lifecycle::Input::Drained(number)),
-            Input::DampingOver { id } => self.damping_over(&id),
+            Input::DampingOver { id } => self.on_damping_expired(&id),
             Input::Halt => {}
         }
     }
 
-    fn command(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         // Send errors are ignored: the client may have disconnected.
         match command {
             Command::Create { spec, reply } => {
@@ -272,7 +272,7 @@ impl EventLoop {
                 reference,
                 change,
                 reply,
-            } => self.change(&reference, change, reply),
+            } => self.handle_lifecycle_request(&reference, change, reply),
             Command::Rename { reference, name, reply } => {
                 let renamed = self.rename(&reference, &name);
                 self.reply_when_durable(reply, renamed);
@@ -325,7 +325,7 @@ impl EventLoop {
         if was_restarting != (entry.container.run.status == Status::Restarting)
             && let Some(gate) = &self.actions.shared.gate
         {
-            gate.changed(id);
+            gate.on_container_changed(id);
         }
     }
 
@@ -353,7 +353,7 @@ impl EventLoop {
         self.records.try_save(&changed)?;
         entry.container = Arc::new(changed);
         if let Some(gate) = &self.actions.shared.gate {
-            gate.changed(id);
+            gate.on_container_changed(id);
         }
         Ok(())
     }
@@ -366,19 +366,19 @@ impl EventLoop {
     }
 
     fn emit<const N: usize>(&self, container: &Container, action: &str, more: [(&str, String); N]) {
-        let mut attributes = container.attributes();
+        let mut attributes = container.event_attributes();
         attributes.extend(more.map(|(key, value)| (key.to_owned(), value)));
         self.events.publish("container", action, &container.id, attributes);
     }
 
-    fn emit_endpoints(&self, container: &Container, action: &str) {
+    fn emit_network_events(&self, container: &Container, action: &str) {
         for address in container.run.place.iter().flat_map(NetworkState::addresses) {
-            self.emit_endpoint(container, address, action);
+            self.emit_endpoint_event(container, address, action);
         }
     }
 
     /// Emits an event for each of a container's volumes.
-    fn emit_volumes(&self, container: &Container, action: &str) {
+    fn emit_volume_events(&self, container: &Container, action: &str) {
         for mount in &container.spec.mounts {
             let berth_plan::MountSource::Volume(volume) = &mount.source else {
                 continue;

@@ -49,7 +49,7 @@ impl Events {
 
     /// Publishes an event with the current time.
     pub(crate) fn publish(&self, kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>) {
-        let event = Arc::new(message(kind, action, id, attributes, clock::now()));
+        let event = Arc::new(build_event(kind, action, id, attributes, clock::now()));
         let mut state = self.state();
         state.listeners.retain(|listener| {
             if !(listener.filter)(&event) {
@@ -84,14 +84,14 @@ impl Events {
 
     /// The number of subscribers.
     #[must_use]
-    pub fn listeners(&self) -> usize {
+    pub fn subscriber_count(&self) -> usize {
         let state = self.state();
         let open = state.listeners.iter();
         open.filter(|listener| !listener.sender.is_closed()).count()
     }
 }
 
-fn message(kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>, now: i64) -> EventMessage {
+fn build_event(kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>, now: i64) -> EventMessage {
     let has_short_form = matches!(kind, "container" | "image");
     let short = |text: &str| {
         if has_short_form { text.to_owned() } else { String::new() }
@@ -120,7 +120,7 @@ fn message(kind: &str, action: &str, id: &str, attributes: BTreeMap<String, Stri
 mod tests {
     use super::*;
 
-    fn number(events: &Events, numbers: std::ops::Range<usize>) {
+    fn publish_numbered_events(events: &Events, numbers: std::ops::Range<usize>) {
         for number in numbers {
             events.publish("container", "start", &number.to_string(), BTreeMap::new());
         }
@@ -129,18 +129,18 @@ mod tests {
     #[test]
     fn subscriber_gets_history_then_live_events() {
         let events = Events::default();
-        number(&events, 0..300);
+        publish_numbered_events(&events, 0..300);
         let (history, mut receiver) = events.subscribe(Box::new(|event| event.actor.id != "299"));
         assert_eq!(history.len(), HISTORY_LEN - 1);
         assert_eq!(history[0].actor.id, "44");
-        number(&events, 299..301);
+        publish_numbered_events(&events, 299..301);
         events.publish("network", "connect", "n", BTreeMap::new());
         assert_eq!(receiver.try_recv().expect("an event").actor.id, "300");
         let event = receiver.try_recv().expect("an event");
         assert_eq!((event.kind.as_str(), event.status.as_str()), ("network", ""));
-        assert_eq!(events.listeners(), 1);
+        assert_eq!(events.subscriber_count(), 1);
         drop(receiver);
-        assert_eq!(events.listeners(), 0);
+        assert_eq!(events.subscriber_count(), 0);
     }
 
     #[test]
@@ -148,11 +148,11 @@ mod tests {
         let events = Events::default();
         let (_, mut slow) = events.subscribe(Box::new(|_| true));
         let (_, mut active) = events.subscribe(Box::new(|event| event.actor.id != "1"));
-        number(&events, 0..MAX_QUEUED_EVENTS);
-        assert_eq!(events.listeners(), 2);
+        publish_numbered_events(&events, 0..MAX_QUEUED_EVENTS);
+        assert_eq!(events.subscriber_count(), 2);
         assert_eq!(active.try_recv().expect("an event").actor.id, "0");
-        number(&events, MAX_QUEUED_EVENTS..MAX_QUEUED_EVENTS + 1);
-        assert_eq!(events.listeners(), 1);
+        publish_numbered_events(&events, MAX_QUEUED_EVENTS..MAX_QUEUED_EVENTS + 1);
+        assert_eq!(events.subscriber_count(), 1);
         let mut received = 0;
         while slow.try_recv().is_ok() {
             received += 1;
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn container_event_includes_legacy_fields() {
         let attributes = BTreeMap::from([("image".to_owned(), "app".to_owned())]);
-        let event = message("container", "die", "c", attributes, 5_000_000_001);
+        let event = build_event("container", "die", "c", attributes, 5_000_000_001);
         let text = serde_json::to_string(&event).expect("json");
         assert_eq!(
             text,

@@ -12,7 +12,7 @@ use crate::model::container::Container;
 use crate::model::error::Failure;
 use crate::model::execs::ExecHandle;
 use crate::model::inputs::{
-    Change, Command, ContainerSnapshot, CreateSpec, Created, ExecCommand, Input, PendingExec, Reply,
+    Command, ContainerSnapshot, CreateSpec, Created, ExecCommand, Input, LifecycleOperation, PendingExec, Reply,
 };
 use crate::model::lifecycle::Outcome;
 
@@ -53,7 +53,11 @@ impl Handle {
         .await
     }
 
-    pub(crate) async fn change(&self, reference: &str, change: Change) -> Result<Outcome, Failure> {
+    pub(crate) async fn apply_lifecycle_operation(
+        &self,
+        reference: &str,
+        change: LifecycleOperation,
+    ) -> Result<Outcome, Failure> {
         self.call(|reply| Command::Change {
             reference: reference.to_owned(),
             change,

@@ -28,7 +28,7 @@ const FIRST_VERSION: &str = "1";
 pub(crate) const VERSION_FILE: &str = "version";
 
 /// The directory of the journal.
-const JOURNAL: &str = "journal";
+const JOURNAL_DIR: &str = "journal";
 
 /// The persistent records. Every write survives an engine crash; writes before the last [`Records::sync`]
 /// also survive a host crash.
@@ -45,8 +45,8 @@ impl Records {
     /// Opens or creates the records in the data directory.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RecordError> {
         let path = data_dir.join(VERSION_FILE);
-        let directory = data_dir.join(JOURNAL);
-        let found = version(&path)?;
+        let directory = data_dir.join(JOURNAL_DIR);
+        let found = read_version(&path)?;
         let is_old = match found.as_deref() {
             Some(VERSION) => false,
             Some(FIRST_VERSION) => true,
@@ -94,11 +94,11 @@ impl Records {
             read.inspect_err(|error| tracing::error!(id, %error, "the record of a {kind} cannot be read; skipping it"))
                 .ok()
         };
-        Ok(self.journal.all(kind)?.into_iter().filter_map(read).collect())
+        Ok(self.journal.read_all(kind)?.into_iter().filter_map(read).collect())
     }
 
     /// Whether a container has a record.
-    pub(crate) fn has(&self, id: &str) -> bool {
+    pub(crate) fn has_container(&self, id: &str) -> bool {
         self.journal.has(&key(Kind::Container, id))
     }
 
@@ -108,7 +108,7 @@ impl Records {
     }
 
     /// Whether no records existed before this start.
-    pub(crate) fn are_new(&self) -> bool {
+    pub(crate) fn is_newly_created(&self) -> bool {
         self.are_new
     }
 
@@ -120,20 +120,20 @@ impl Records {
 
     /// Like `save`, but requests no fsync. For state that the next engine can rediscover.
     pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
-        let document = document_of(Kind::Container, &container.id, container)?;
+        let document = serialize_record(Kind::Container, &container.id, container)?;
         self.journal.write(key(Kind::Container, &container.id), Some(document))
     }
 
     /// Saves a change before it takes effect. On failure the caller must not apply it.
     pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
-        let document = document_of(Kind::Container, &container.id, container)?;
+        let document = serialize_record(Kind::Container, &container.id, container)?;
         self.needs_sync = true;
         self.journal.try_write(key(Kind::Container, &container.id), document)
     }
 
     /// Saves a network before it is created. On failure the caller must not create it.
     pub(crate) fn save_network(&mut self, network: &Network) -> Result<(), RecordError> {
-        let document = document_of(Kind::Network, &network.id, network)?;
+        let document = serialize_record(Kind::Network, &network.id, network)?;
         self.needs_sync = true;
         self.journal.try_write(key(Kind::Network, &network.id), document)
     }
@@ -167,7 +167,7 @@ fn key(kind: Kind, id: &str) -> Key {
     (kind, id.to_owned())
 }
 
-fn document_of(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec<u8>, RecordError> {
+fn serialize_record(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec<u8>, RecordError> {
     serde_json::to_vec(record).map_err(|source| RecordError::Unwritable {
         what: format!("{kind} {id}"),
         source,
@@ -197,7 +197,7 @@ fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
 }
 
 /// Reads the version file; `None` if it is missing.
-fn version(path: &Path) -> Result<Option<String>, RecordError> {
+fn read_version(path: &Path) -> Result<Option<String>, RecordError> {
     match fs::read_to_string(path) {
         Ok(found) => Ok(Some(found.trim().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -220,11 +220,11 @@ mod tests {
     }
 
     fn stored_networks(records: &Records) -> Vec<(String, Vec<u8>)> {
-        records.journal.all(Kind::Network).expect("read")
+        records.journal.read_all(Kind::Network).expect("read")
     }
 
     /// Creates a version 1 data directory.
-    fn old_directory(data_dir: &Path) {
+    fn create_v1_data_dir(data_dir: &Path) {
         let database = sled::open(first_version::directory(data_dir)).expect("a database");
         let networks = database.open_tree("networks").expect("a tree");
         networks.insert("n", network("n", "net")).expect("written");
@@ -250,11 +250,11 @@ mod tests {
     fn version_1_records_are_migrated_once() {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
-        old_directory(data_dir);
+        create_v1_data_dir(data_dir);
         // Left by a start on a full disk.
         fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
         // Left by an interrupted migration.
-        let mut half = Journal::open(&data_dir.join(JOURNAL)).expect("opened");
+        let mut half = Journal::open(&data_dir.join(JOURNAL_DIR)).expect("opened");
         half.try_write(key(Kind::Network, "half"), network("half", "half"))
             .expect("written");
         drop(half);
@@ -270,7 +270,7 @@ mod tests {
     fn damaged_records_of_the_first_version_can_be_moved_away() {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
-        old_directory(data_dir);
+        create_v1_data_dir(data_dir);
         let database = data_dir.join("records/db");
         let bytes = fs::read(&database).expect("read");
         fs::write(database, vec![0xff; bytes.len()]).expect("written");
@@ -292,6 +292,10 @@ mod tests {
             .expect("written");
         assert!(records.load().expect("read").is_empty());
         drop(records);
-        assert!(Records::open(directory.path()).expect("opened again").has("abc"));
+        assert!(
+            Records::open(directory.path())
+                .expect("opened again")
+                .has_container("abc")
+        );
     }
 }

@@ -104,14 +104,15 @@ pub(crate) fn recover(
 
 /// Whether a stopped container starts at boot. `ran`: it was running under the previous engine.
 fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
-    let (run, policy) = (&container.run, Policy::of(&container.host_config.restart_policy));
+    let (run, policy) = (&container.run, Policy::from_api(&container.host_config.restart_policy));
     let gate = actions.shared.gate.as_ref();
     if run.held {
         let is_placed = gate.is_some_and(|gate| gate.is_placed(&container.id));
         return !is_placed && run.started_at != 0 && policy.starts_with_engine(true, ran, run.exit_code);
     }
-    let resumes =
-        || gate.is_some_and(|gate| gate.resumes(&container.id, ran && run.exit_code != 0, policy != Policy::Never));
+    let resumes = || {
+        gate.is_some_and(|gate| gate.should_resume(&container.id, ran && run.exit_code != 0, policy != Policy::Never))
+    };
     let starts = |ran| policy.starts_with_engine(false, ran, run.exit_code);
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
@@ -121,7 +122,7 @@ fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions,
     for stray in adopted.into_values() {
         if stray.parent_container.is_some() {
             // An exec: let it run until it or its container exits, though clients can no longer query it.
-            actions.forget(&stray.id);
+            actions.discard_exit_status(&stray.id);
         } else if stray.exit.is_some() || recovered.containers.contains_key(&stray.id) {
             tracing::warn!(
                 container = stray.id,
@@ -213,7 +214,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
     if let Some(plan) = &run.plan {
         actions.readopt(&container.id, plan);
         let ports = run.place.as_ref().map(|network_state| network_state.ports.as_slice());
-        actions.relay(container, ports.unwrap_or_default());
+        actions.start_port_proxies(container, ports.unwrap_or_default());
     }
     actions.track_endpoints(container);
     if on_user_network {
@@ -221,7 +222,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
     } else {
         actions.switch_nameservers(container, true);
     }
-    actions.reopen_services(container);
+    actions.reopen_service_link_listeners(container);
 }
 
 fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Actions) {
@@ -355,7 +356,7 @@ mod tests {
         assert_eq!((run.status, run.pid, run.started_at), (Status::Running, 7, 5));
         assert_eq!((run.exit_code, run.error.as_str(), run.held), (0, "", false));
         let health = run.health.expect("its check is carried on");
-        assert_eq!(health.document().status, "starting");
+        assert_eq!(health.to_inspect_state().status, "starting");
         let mut unchecked = ended();
         unchecked.begin(false, 7, 5);
         assert!(unchecked.health.is_none());

@@ -14,7 +14,7 @@ pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted:
     let running = adopted.iter().filter(|adopted| adopted.parent_container.is_none());
     let running: BTreeSet<&str> = running.map(|adopted| adopted.id.as_str()).collect();
     for id in directories.visible_ids() {
-        let is_lost = !records.has(&id) && (records.are_new() || running.contains(id.as_str()));
+        let is_lost = !records.has_container(&id) && (records.is_newly_created() || running.contains(id.as_str()));
         let Some(copy) = is_lost.then(|| directories.record_backup(&id)).flatten() else {
             continue;
         };

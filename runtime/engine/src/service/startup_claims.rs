@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use berth_exec::RunningKeeper;
 
-use crate::host::claims::{self, Claims, create_directory};
+use crate::host::claims::{self, EngineDirectoryLocks, create_directory};
 use crate::host::locks::{DirectoryLock, StartupLock};
 use crate::host::users;
 use crate::model::config::EngineConfig;
@@ -15,7 +15,7 @@ use crate::service::bridge_subnet::bridge_subnet;
 
 /// The resources that an engine claims before it changes the host.
 pub(crate) struct StartupClaims {
-    pub(crate) claims: Claims,
+    pub(crate) claims: EngineDirectoryLocks,
     pub(crate) subnet: Subnet,
     pub(crate) resources: HostResources,
     /// This engine's keeper, if its socket was deleted.
@@ -35,7 +35,7 @@ impl StartupClaims {
         let keepers = berth_exec::running_keepers();
         let requested = config.run_dir.join("keeper");
         let keeper_dir = claims::keeper_dir(requested, &config.data_dir, &keepers);
-        let claims = Claims::take(data, &config.run_dir, &keeper_dir)?;
+        let claims = EngineDirectoryLocks::take(data, &config.run_dir, &keeper_dir)?;
         let mut resources = HostResources {
             process: std::process::id(),
             data_dir: config.data_dir.to_string_lossy().into_owned(),
@@ -45,10 +45,10 @@ impl StartupClaims {
             subnet: String::new(),
         };
         // Check before a subnet is saved, since it could be read from another engine's bridge.
-        claims::check(&resources, &keeper_dir, &keepers)?;
+        claims::check_resource_conflicts(&resources, &keeper_dir, &keepers)?;
         let subnet = bridge_subnet(config)?;
         resources.subnet = subnet.to_string();
-        claims::check(&resources, &keeper_dir, &keepers)?;
+        claims::check_resource_conflicts(&resources, &keeper_dir, &keepers)?;
         let lost_keeper = keepers
             .into_iter()
             .find(|keeper| keeper.has_deleted_socket_in(&keeper_dir));

@@ -120,7 +120,7 @@ fn children(path: &Path) -> Vec<PathBuf> {
 }
 
 /// The PIDs in a cgroup and its descendants.
-pub(crate) fn processes(path: &Path) -> Vec<u32> {
+pub(crate) fn list_pids(path: &Path) -> Vec<u32> {
     let mut found = Vec::new();
     let mut left = vec![(path.to_owned(), MAX_DEPTH)];
     while let Some((path, depth)) = left.pop() {
@@ -165,7 +165,7 @@ fn read_pids(list: &Path) -> Vec<Pid> {
 }
 
 /// Removes the engine's parent cgroup, unless it is missing or still has child cgroups.
-pub(crate) fn remove_shared(path: &Path) -> Result<(), ExecError> {
+pub(crate) fn remove_parent_cgroup(path: &Path) -> Result<(), ExecError> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy && !children(path).is_empty() => {

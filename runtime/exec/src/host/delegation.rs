@@ -20,7 +20,7 @@ const CGROUP_PROCS: &str = "cgroup.procs";
 const MAX_MOVE_PASSES: u32 = 5;
 
 /// Whether the warning about an unavailable controller has been logged.
-static WARNED: AtomicBool = AtomicBool::new(false);
+static CONTROLLER_WARNING_LOGGED: AtomicBool = AtomicBool::new(false);
 
 /// Enables the controllers in `wanted`, such as `+cpu +memory`, for child cgroups. An unavailable controller
 /// is only logged: it matters only to containers that set such a limit.
@@ -39,7 +39,7 @@ pub(super) fn enable_controllers(file: &Path, wanted: &str) -> Result<(), ExecEr
         };
         // This runs on every container start, so warn only once.
         if let Err(error) = outcome
-            && !WARNED.swap(true, Ordering::Relaxed)
+            && !CONTROLLER_WARNING_LOGGED.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(controller = token, error = %error, "cannot enable a cgroup controller for containers");
         }

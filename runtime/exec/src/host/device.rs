@@ -47,14 +47,17 @@ pub(super) fn attach_program(directory: &Path, rules: &[DeviceRule]) -> Result<(
             return Err(rustix::io::Errno::TOOBIG.into());
         }
         let cgroup = File::open(directory)?;
-        Ok(sys::bpf_attach_device_program(cgroup.as_fd(), &program(rules))?)
+        Ok(sys::bpf_attach_device_program(
+            cgroup.as_fd(),
+            &build_device_filter(rules),
+        )?)
     };
     attach().map_err(ExecError::path("setting device rules of", directory))
 }
 
 /// Builds the eBPF device filter. Registers: `r1` context, `r2` device type, `r3` access, `r4` major, `r5`
 /// minor, `r6` scratch.
-fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
+fn build_device_filter(rules: &[DeviceRule]) -> Vec<Instruction> {
     const LOAD_WORD: u8 = 0x61;
     const AND: u8 = 0x54;
     const SHIFT_RIGHT: u8 = 0x74;
@@ -68,7 +71,7 @@ fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
         instruction(SHIFT_RIGHT, 3, 0, 16),
     ];
     for rule in rules {
-        let mut compare = comparisons(rule);
+        let mut compare = rule_match_instructions(rule);
         let (verdict, count) = (return_verdict(1), compare.len());
         for (index, instruction) in compare.iter_mut().enumerate() {
             if instruction.code == JUMP_NOT_EQUAL {
@@ -86,7 +89,7 @@ fn program(rules: &[DeviceRule]) -> Vec<Instruction> {
 /// BPF opcode that jumps if the low 32 bits differ from a constant. Used to skip to the next rule.
 const JUMP_NOT_EQUAL: u8 = 0x56;
 
-fn comparisons(rule: &DeviceRule) -> Vec<Instruction> {
+fn rule_match_instructions(rule: &DeviceRule) -> Vec<Instruction> {
     const MOVE_REGISTER: u8 = 0xbc;
     const AND: u8 = 0x54;
     const BLOCK: i32 = 1;

@@ -74,7 +74,7 @@ impl PendingNetwork {
     }
 
     /// The pipe on which the stage waits for the interface, or `None` once setup has finished.
-    pub(crate) fn gate(&self) -> Option<BorrowedFd<'_>> {
+    pub(crate) fn ready_pipe(&self) -> Option<BorrowedFd<'_>> {
         self.worker.as_ref()?;
         Some(self.namespaces.as_ref()?.gate.as_fd())
     }
@@ -84,7 +84,7 @@ impl PendingNetwork {
     /// # Errors
     /// When a system call failed; the partial setup is destroyed with the namespace.
     pub(crate) fn finish(&mut self) -> Result<(), NetworkError> {
-        self.worker.take().map_or(Ok(()), outcome)
+        self.worker.take().map_or(Ok(()), join_worker)
     }
 }
 
@@ -109,14 +109,14 @@ fn namespace_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("working in a network namespace")
 }
 
-fn outcome(worker: Worker) -> Result<(), NetworkError> {
+fn join_worker(worker: Worker) -> Result<(), NetworkError> {
     let outcome = worker.map_err(namespace_error())?.join();
     outcome.unwrap_or_else(|_| Err(namespace_error()(io::Error::other("the thread panicked"))))
 }
 
 impl Drop for PendingNetwork {
     fn drop(&mut self) {
-        let created = self.worker.take().map(outcome);
+        let created = self.worker.take().map(join_worker);
         let (Some(Ok(())), Some(endpoint)) = (created, &self.endpoint) else {
             return;
         };

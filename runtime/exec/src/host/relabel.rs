@@ -28,7 +28,7 @@ pub(super) fn relabel(path: &Path, label: &str) -> Result<(), ExecError> {
         let error = io::Error::other("SELinux relabeling of it is not allowed");
         return Err(ExecError::path("labelling", &resolved)(error));
     }
-    match walk(found, label) {
+    match relabel_tree(found, label) {
         Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
         Err(errno) => Err(ExecError::path("labelling", path)(errno)),
     }
@@ -53,7 +53,7 @@ fn set_label(file: BorrowedFd<'_>, label: &str) -> Result<(), Errno> {
     }
 }
 
-fn walk(top: OwnedFd, label: &str) -> Result<(), Errno> {
+fn relabel_tree(top: OwnedFd, label: &str) -> Result<(), Errno> {
     let mut open = Vec::new();
     let mut next = Some(top);
     loop {

@@ -154,8 +154,8 @@ fn read_v2(file: &dyn Fn(&str) -> String) -> Usage {
         },
         pids: parse_number(&file("pids.current")).unwrap_or_default(),
         pids_limit: parse_number(&file("pids.max")),
-        io_bytes: io_stat(&io, [("rbytes", "read"), ("wbytes", "write")]),
-        io_operations: io_stat(&io, [("rios", "read"), ("wios", "write")]),
+        io_bytes: parse_io_stat(&io, [("rbytes", "read"), ("wbytes", "write")]),
+        io_operations: parse_io_stat(&io, [("rios", "read"), ("wios", "write")]),
     }
 }
 
@@ -173,7 +173,7 @@ fn parse_pairs(text: &str) -> BTreeMap<String, u64> {
     text.lines().filter_map(pair).collect()
 }
 
-fn device(text: &str) -> Option<(u64, u64)> {
+fn parse_device_number(text: &str) -> Option<(u64, u64)> {
     let (major, minor) = text.split_once(':')?;
     Some((parse_number(major)?, parse_number(minor)?))
 }
@@ -182,7 +182,7 @@ fn device(text: &str) -> Option<(u64, u64)> {
 fn parse_blkio(text: &str) -> Vec<IoCount> {
     let count = |line: &str| {
         let mut fields = line.split_whitespace();
-        let (major, minor) = device(fields.next()?)?;
+        let (major, minor) = parse_device_number(fields.next()?)?;
         Some(IoCount {
             major,
             minor,
@@ -194,11 +194,11 @@ fn parse_blkio(text: &str) -> Vec<IoCount> {
 }
 
 /// Parses `io.stat` lines such as `8:0 rbytes=4096 wbytes=0 rios=1 …`.
-fn io_stat(text: &str, wanted: [(&str, &str); 2]) -> Vec<IoCount> {
+fn parse_io_stat(text: &str, wanted: [(&str, &str); 2]) -> Vec<IoCount> {
     let mut counts = Vec::new();
     for line in text.lines() {
         let mut fields = line.split_whitespace();
-        let Some((major, minor)) = fields.next().and_then(device) else {
+        let Some((major, minor)) = fields.next().and_then(parse_device_number) else {
             continue;
         };
         for (key, value) in fields.filter_map(|field| field.split_once('=')) {
@@ -288,7 +288,7 @@ mod tests {
             for text in [&seed[cut..], &seed[..cut]] {
                 parse_pairs(text);
                 parse_blkio(text);
-                io_stat(text, [("rbytes", "read"), ("wbytes", "write")]);
+                parse_io_stat(text, [("rbytes", "read"), ("wbytes", "write")]);
                 parse_number(text);
             }
         }

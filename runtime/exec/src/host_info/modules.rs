@@ -56,18 +56,18 @@ pub fn apparmor() -> Option<AppArmor> {
     let enabled = read(Path::new(APPARMOR_ENABLED_PATH)).is_some_and(|text| text.trim() == "Y");
     let active = read(Path::new(ACTIVE_LSM_PATH));
     (enabled && is_active(active.as_deref(), "apparmor", true)).then(|| AppArmor {
-        profiles: profiles(&read(Path::new(APPARMOR_PROFILES_PATH)).unwrap_or_default()),
+        profiles: parse_profile_names(&read(Path::new(APPARMOR_PROFILES_PATH)).unwrap_or_default()),
     })
 }
 
 /// Parses profile names from lines such as `docker-default (enforce)`.
-fn profiles(text: &str) -> BTreeSet<String> {
+fn parse_profile_names(text: &str) -> BTreeSet<String> {
     let name = |line: &str| Some(line.rsplit_once(" (")?.0.to_owned());
     text.lines().filter_map(name).collect()
 }
 
 /// Returns the SELinux policy's container contexts, or `None` if SELinux is disabled.
-pub(super) fn selinux() -> Option<Selinux> {
+pub(super) fn detect_selinux() -> Option<Selinux> {
     let root = Path::new(SELINUXFS_PATH);
     let active = read(Path::new(ACTIVE_LSM_PATH));
     let mounted = root.join("enforce").exists();
@@ -76,7 +76,7 @@ pub(super) fn selinux() -> Option<Selinux> {
     }
     // The write fails if the context is not valid in the loaded policy.
     let is_valid = |context: &SelinuxContext| fs::write(root.join("context"), context.to_string()).is_ok();
-    Some(contexts(contexts_file().as_deref(), &is_valid))
+    Some(resolve_selinux_contexts(contexts_file().as_deref(), &is_valid))
 }
 
 fn contexts_file() -> Option<String> {
@@ -102,7 +102,7 @@ fn parse_key_values(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the contexts from the file, or the defaults. Contexts that the policy rejects are omitted.
-fn contexts(file: Option<&str>, is_valid: &dyn Fn(&SelinuxContext) -> bool) -> Selinux {
+fn resolve_selinux_contexts(file: Option<&str>, is_valid: &dyn Fn(&SelinuxContext) -> bool) -> Selinux {
     let lookup = |key: &str| parse_key_values(file.unwrap_or_default()).find(|(name, _)| *name == key);
     let context_for = |key: &str, default: &str| {
         let text = lookup(key).map_or(default, |(_, value)| value);
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn profile_names_exclude_mode() {
         let text = "docker-default (enforce)\n/usr/bin/man (complain)\nown profile (unconfined)\nbroken\n";
-        let names: Vec<_> = profiles(text).into_iter().collect();
+        let names: Vec<_> = parse_profile_names(text).into_iter().collect();
         assert_eq!(names, ["/usr/bin/man", "docker-default", "own profile"]);
     }
 
@@ -141,15 +141,18 @@ mod tests {
         };
         let own = |text: &str| Some(text.to_owned());
         let all = |_: &SelinuxContext| true;
-        assert_eq!(shown(contexts(Some(text), &all)), (own("u:r:t:s0"), own("u:o:f:s0")));
         assert_eq!(
-            shown(contexts(None, &all)),
+            shown(resolve_selinux_contexts(Some(text), &all)),
+            (own("u:r:t:s0"), own("u:o:f:s0"))
+        );
+        assert_eq!(
+            shown(resolve_selinux_contexts(None, &all)),
             (own(DEFAULT_PROCESS_CONTEXT), own(DEFAULT_FILE_CONTEXT))
         );
         let none = |_: &SelinuxContext| false;
-        assert_eq!(shown(contexts(Some(text), &none)), (None, None));
+        assert_eq!(shown(resolve_selinux_contexts(Some(text), &none)), (None, None));
         assert_eq!(
-            shown(contexts(Some("process=junk"), &all)),
+            shown(resolve_selinux_contexts(Some("process=junk"), &all)),
             (None, own(DEFAULT_FILE_CONTEXT))
         );
     }
@@ -157,6 +160,6 @@ mod tests {
     #[test]
     fn detection_on_this_host_does_not_panic() {
         // Must succeed whichever security modules the host has.
-        let (_, _) = (apparmor(), selinux());
+        let (_, _) = (apparmor(), detect_selinux());
     }
 }

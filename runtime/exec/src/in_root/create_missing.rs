@@ -76,7 +76,7 @@ impl<'a> RelativePath<'a> {
                     Err(Errno::NOENT) => return Ok(start),
                     Ok(_) if followed == MAX_SYMLINKS => return Err(Errno::LOOP),
                     Ok(link) => {
-                        self.replace(start, end, &link)?;
+                        self.substitute_symlink_target(start, end, &link)?;
                         (start, followed) = (0, followed + 1);
                     }
                     Err(error) => return Err(error),
@@ -87,7 +87,7 @@ impl<'a> RelativePath<'a> {
         Ok(self.length)
     }
 
-    fn replace(&mut self, start: usize, end: usize, link: &OwnedFd) -> Result<(), Errno> {
+    fn substitute_symlink_target(&mut self, start: usize, end: usize, link: &OwnedFd) -> Result<(), Errno> {
         let mut text = [0; PATH_MAX];
         let length = rustix::fs::readlinkat_raw(link, c"", &mut text)?;
         let text = text.get(..length).unwrap_or_default();
@@ -99,13 +99,13 @@ impl<'a> RelativePath<'a> {
     }
 
     /// Opens the directory, creating missing components.
-    pub(super) fn directory(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
+    pub(super) fn open_or_create_dir(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
         let missing = self.resolve_dangling_links()?;
         self.create_dirs(missing, self.length, mode)
     }
 
     /// Opens the file, creating it empty if it is missing.
-    pub(super) fn file(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
+    pub(super) fn open_or_create_file(mut self, mode: Mode) -> Result<OwnedFd, Errno> {
         let missing = self.resolve_dangling_links()?;
         if missing >= self.length {
             return self.open(self.length, OFlags::empty());

@@ -51,7 +51,7 @@ impl Client {
         self.id == id && !self.draining && self.pending.len() > BACKPRESSURE_BYTES
     }
 
-    fn wants(&self, stream: Stream) -> bool {
+    fn wants_stream(&self, stream: Stream) -> bool {
         match stream {
             Stream::Stdout => self.stdout && !self.draining,
             Stream::Stderr => self.stderr && !self.draining,
@@ -114,12 +114,12 @@ impl Keeper {
     }
 
     pub(super) fn update_client_interests(&mut self, id: &str) {
-        for number in self.clients_of(id) {
+        for number in self.attached_clients(id) {
             self.update_interest(number);
         }
     }
 
-    fn clients_of(&self, id: &str) -> Vec<u64> {
+    fn attached_clients(&self, id: &str) -> Vec<u64> {
         let of_id = self
             .clients
             .iter()
@@ -143,7 +143,7 @@ impl Keeper {
             client.stdin && accepts_input && !client.input_closed && !client.draining,
         );
         flags.set(EventFlags::OUT, !client.pending.is_empty());
-        self.poller.change(client.socket.as_fd(), client.token, flags);
+        self.poller.modify_interest(client.socket.as_fd(), client.token, flags);
     }
 
     pub(super) fn serve_client(&mut self, number: u64, flags: EventFlags) {
@@ -222,11 +222,11 @@ impl Keeper {
     /// Sends the output chunk in the read buffer to all clients attached to that stream.
     pub(super) fn broadcast_output(&mut self, id: &str, stream: Stream, count: usize) {
         let header = frame_header(stream, u32::try_from(count).unwrap_or(u32::MAX));
-        for number in self.clients_of(id) {
+        for number in self.attached_clients(id) {
             let Some(client) = self.clients.get_mut(&number) else {
                 continue;
             };
-            if !client.wants(stream) {
+            if !client.wants_stream(stream) {
                 continue;
             }
             if !client.raw {
@@ -255,7 +255,7 @@ impl Keeper {
     /// Disconnects a container's clients once their output is flushed. Used when the container has exited or
     /// will never start.
     pub(super) fn drain_clients(&mut self, id: &str) {
-        for number in self.clients_of(id) {
+        for number in self.attached_clients(id) {
             if let Some(client) = self.clients.get_mut(&number) {
                 client.draining = true;
                 client.half_closed = None;

@@ -231,7 +231,7 @@ impl Container {
     }
 
     /// Appends complete records to the log, if there is one. Returns true if a dropped-lines notice is pending.
-    pub(super) fn append(&mut self, records: &[u8]) -> bool {
+    pub(super) fn append_to_log(&mut self, records: &[u8]) -> bool {
         let Some(log) = &mut self.log else {
             return false;
         };

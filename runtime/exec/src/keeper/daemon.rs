@@ -12,7 +12,7 @@ use super::container::{Container, Phase};
 use super::poller::{Source, Token};
 use crate::channel;
 use crate::protocol::{KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode};
-use crate::run_step::window;
+use crate::run_step::window_size;
 
 /// Maximum messages queued for a slow daemon. At the limit the connection is dropped; the next one receives
 /// the full state.
@@ -118,7 +118,7 @@ impl Keeper {
                 self.respond(number, if sent { Response::Done } else { Response::NotRunning });
             }
             KeeperCommand::Forget { id } => {
-                self.forget(&id);
+                self.forget_container(&id);
                 self.respond(number, Response::Done);
             }
             KeeperCommand::Attach {
@@ -158,7 +158,7 @@ impl Keeper {
 
     /// Discards a container's state, after its exit if it is still running. If it was never started,
     /// disconnects its clients.
-    fn forget(&mut self, id: &str) {
+    fn forget_container(&mut self, id: &str) {
         match self.containers.get_mut(id) {
             Some(container) => match container.phase {
                 Phase::Starting { .. } | Phase::Running | Phase::Failed => container.forgotten = true,
@@ -178,7 +178,7 @@ impl Keeper {
         let Some(terminal) = &container.terminal else {
             return Response::NoTerminal;
         };
-        match rustix::termios::tcsetwinsize(terminal, window(rows, columns)) {
+        match rustix::termios::tcsetwinsize(terminal, window_size(rows, columns)) {
             Ok(()) => Response::Done,
             Err(_) => Response::NotRunning,
         }
@@ -242,6 +242,6 @@ impl Keeper {
         }
         let mut flags = EventFlags::IN;
         flags.set(EventFlags::OUT, !daemon.send_queue.is_empty());
-        self.poller.change(daemon.socket.as_fd(), daemon.token, flags);
+        self.poller.modify_interest(daemon.socket.as_fd(), daemon.token, flags);
     }
 }

@@ -175,28 +175,28 @@ impl LogFile {
     fn rotate(&mut self, limit: LogLimit) {
         if limit.max_files < 2 {
             // Truncate the file if a new one cannot be created.
-            if self.replace().is_err() && self.file.set_len(0).is_ok() {
-                self.reset(self.lines.next(&self.file));
+            if self.replace_with_empty_file().is_err() && self.file.set_len(0).is_ok() {
+                self.reset(self.lines.start_next_file(&self.file));
             }
             return;
         }
         for number in (1..limit.max_files - 1).rev() {
             // Rotated files may not exist yet.
-            let _ = fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1));
+            let _ = fs::rename(rotated_path(&self.path, number), rotated_path(&self.path, number + 1));
         }
-        if fs::rename(&self.path, numbered(&self.path, 1)).is_ok() {
+        if fs::rename(&self.path, rotated_path(&self.path, 1)).is_ok() {
             // If a new file cannot be created, keep writing to the renamed one.
-            let _ = self.replace();
+            let _ = self.replace_with_empty_file();
         }
     }
 
     /// Replaces the full log file with an empty one. Current readers can still read the old file to its end.
-    fn replace(&mut self) -> io::Result<()> {
+    fn replace_with_empty_file(&mut self) -> io::Result<()> {
         let mut name = OsString::from(&self.path);
         name.push(".new");
         let file = open(Path::new(&name))?;
         // Record the line count before readers can open the file.
-        let lines = self.lines.next(&file);
+        let lines = self.lines.start_next_file(&file);
         fs::rename(&name, &self.path)?;
         self.file = file;
         self.reset(lines);
@@ -226,7 +226,7 @@ fn open(path: &Path) -> std::io::Result<File> {
     Ok(move_to_high_fd(file.into()).into())
 }
 
-fn numbered(path: &Path, number: u32) -> PathBuf {
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
     let mut name = OsString::from(path);
     name.push(format!(".{number}"));
     PathBuf::from(name)
@@ -237,8 +237,8 @@ mod tests {
     use super::*;
     use crate::log::lines_before;
 
-    fn contents(path: &Path) -> Vec<String> {
-        let files = std::iter::once(path.to_owned()).chain((1..9).map(|number| numbered(path, number)));
+    fn read_log_files(path: &Path) -> Vec<String> {
+        let files = std::iter::once(path.to_owned()).chain((1..9).map(|number| rotated_path(path, number)));
         files.map_while(|path| fs::read_to_string(path).ok()).collect()
     }
 
@@ -302,7 +302,7 @@ mod tests {
     fn each_file_records_preceding_line_count() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let before = |number| lines_before(&File::open(numbered(&path, number)).unwrap());
+        let before = |number| lines_before(&File::open(rotated_path(&path, number)).unwrap());
         let limit = Some(LogLimit {
             max_size: 4,
             max_files: 3,
@@ -328,17 +328,17 @@ mod tests {
         for number in 0..7 {
             log.append(format!("{number}\n").as_bytes());
         }
-        assert_eq!(contents(&path), ["6\n", "4\n5\n", "2\n3\n"]);
+        assert_eq!(read_log_files(&path), ["6\n", "4\n5\n", "2\n3\n"]);
         // A batch that spans several files, after a restart.
         let mut log = LogFile::open(&path, limit(3)).unwrap();
         log.append(b"7\n8\n9\na\nb\n");
-        assert_eq!(contents(&path), ["a\nb\n", "8\n9\n", "6\n7\n"]);
+        assert_eq!(read_log_files(&path), ["a\nb\n", "8\n9\n", "6\n7\n"]);
         let alone = dir.path().join("alone");
         let mut log = LogFile::open(&alone, limit(1)).unwrap();
         log.append(b"1\n2\n3\n");
-        assert_eq!(contents(&alone), ["3\n"]);
+        assert_eq!(read_log_files(&alone), ["3\n"]);
         let mut endless = LogFile::open(&dir.path().join("endless"), None).unwrap();
         endless.append(b"1\n2\n3\n");
-        assert_eq!(contents(&dir.path().join("endless")), ["1\n2\n3\n"]);
+        assert_eq!(read_log_files(&dir.path().join("endless")), ["1\n2\n3\n"]);
     }
 }

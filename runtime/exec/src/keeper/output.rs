@@ -44,7 +44,7 @@ impl Keeper {
         let mut records = Vec::new();
         let time = rfc3339(SystemTime::now());
         container.output(stream).lines.push(bytes, &time, &mut records);
-        self.has_deadlines |= container.append(&records);
+        self.has_deadlines |= container.append_to_log(&records);
         self.broadcast_output(id, stream, count);
         true
     }
@@ -61,7 +61,7 @@ impl Keeper {
         pipe.unwatch(&mut self.poller);
         let mut records = Vec::new();
         output.lines.finish(&rfc3339(SystemTime::now()), &mut records);
-        self.has_deadlines |= container.append(&records);
+        self.has_deadlines |= container.append_to_log(&records);
     }
 
     /// Drains and closes the output of an exited container.

@@ -70,7 +70,7 @@ impl Poller {
         self.watch(fd, source, EventFlags::IN)
     }
 
-    pub(super) fn change(&mut self, fd: BorrowedFd<'_>, token: Token, flags: EventFlags) {
+    pub(super) fn modify_interest(&mut self, fd: BorrowedFd<'_>, token: Token, flags: EventFlags) {
         // Cannot fail for a registered descriptor; if it did, events would be spurious or missed.
         let _ = epoll::modify(&self.epoll, fd, EventData::new_u64(token.0), flags);
     }

@@ -18,14 +18,14 @@ use super::descriptors::move_to_high_fd;
 use super::log_file::LogFile;
 use super::poller::{Poller, Source};
 use super::{Keeper, since_boot};
-use crate::channel::{self, Received};
+use crate::channel::{self, ReceivedMessage};
 use crate::log::{self, Stream};
 use crate::prepare::{PlanInputs, PrepareError, PreparedPlan, own_namespaces, prepare};
 use crate::protocol::{
     KeeperStep, MAX_ID_BYTES, MAX_STAGE_MESSAGE_BYTES, Response, StageMessage, StartFailure, decode_stage_message,
 };
 use crate::reexec::{self, Reexec};
-use crate::stage::{self, Launch};
+use crate::stage::{self, SetupInputs};
 use crate::sys::{Fork, Namespaces};
 
 /// Maximum size of a launch plan: enough for a few thousand environment variables. Larger plans are rejected.
@@ -55,17 +55,17 @@ impl Keeper {
             mut inputs,
         } = start;
         if plan.id.is_empty() || plan.id.len() > MAX_ID_BYTES {
-            return Err(StartFailure::plan("the id is empty or too long"));
+            return Err(StartFailure::invalid_plan("the id is empty or too long"));
         }
         self.reap_forgotten(&plan.id);
         if deadline.is_some_and(|deadline| deadline <= since_boot()) {
-            return Err(StartFailure::plan("its deadline has passed"));
+            return Err(StartFailure::invalid_plan("its deadline has passed"));
         }
         if self.containers.contains_key(&plan.id) {
-            return Err(StartFailure::plan("a container with this id already exists"));
+            return Err(StartFailure::invalid_plan("a container with this id already exists"));
         }
         if self.containers.len() >= MAX_CONTAINERS {
-            return Err(StartFailure::plan(format!(
+            return Err(StartFailure::invalid_plan(format!(
                 "there are {MAX_CONTAINERS} containers already"
             )));
         }
@@ -75,11 +75,13 @@ impl Keeper {
         if let Some(Some(other)) = plan.user_namespace() {
             inputs.users = Some(self.pidfd_of(other)?);
         }
-        for (kind, other) in reexec::joined(&plan) {
+        for (kind, other) in reexec::joined_namespaces(&plan) {
             inputs.joined.push((kind, self.pidfd_of(other)?));
         }
         if inputs.gate.is_some() && reexec::may_be_traced(&plan) {
-            return Err(StartFailure::plan("a re-executed stage cannot wait on a network gate"));
+            return Err(StartFailure::invalid_plan(
+                "a re-executed stage cannot wait on a network gate",
+            ));
         }
         let reexec = reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
         let reexec = reexec
@@ -128,14 +130,14 @@ impl Keeper {
         let failed = |doing: KeeperStep| move |errno: Errno| keeper_failed(doing, errno);
         let log = open_log(plan).map_err(failed(KeeperStep::Log))?;
         let has_terminal = plan.has_terminal();
-        let streams = streams(plan.stdin, has_terminal, plan.root_on_host());
+        let streams = create_stdio_pipes(plan.stdin, has_terminal, plan.root_on_host());
         let Streams { ours, theirs } = streams.map_err(failed(KeeperStep::Streams))?;
         let (report, stage_report) = report_socket().map_err(failed(KeeperStep::Streams))?;
         let cgroup = initial_cgroup(plan).map_err(failed(KeeperStep::BirthCgroup))?;
         let [stdin, stdout, stderr] = theirs;
-        let namespaces = namespaces(plan);
+        let namespaces = clone_namespaces(plan);
         let is_final_process = !prepared.forks_again();
-        let launch = Launch {
+        let launch = SetupInputs {
             prepared,
             stdin,
             stdout,
@@ -168,7 +170,7 @@ impl Keeper {
         let [stdout, stderr] = watched.outputs;
         Ok(Container {
             pid: pid.as_raw_nonzero().get(),
-            started_at: log::nanos(SystemTime::now()),
+            started_at: log::to_unix_nanos(SystemTime::now()),
             phase: Phase::Starting {
                 number: Some(number),
                 report: watched.report,
@@ -222,7 +224,7 @@ impl Keeper {
     /// Handles a stage message. Returns `None` if it is invalid or cannot be handled; the stage then counts
     /// as killed. Inside a container, other processes can forge the stage's messages, so from then on they
     /// affect only the stage itself and cannot add processes or terminals.
-    fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: Received) -> Option<()> {
+    fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: ReceivedMessage) -> Option<()> {
         let container = self.containers.get_mut(id)?;
         let Phase::Starting {
             ready,
@@ -241,7 +243,7 @@ impl Keeper {
         match decoded? {
             StageMessage::Ready if born => *ready = true,
             StageMessage::Failed { step, errno } => *fault = Some((step, errno)),
-            StageMessage::Entered(pid) if !born => self.adopt_successor(id, pid)?,
+            StageMessage::Entered(pid) if !born => self.track_forked_process(id, pid)?,
             StageMessage::Terminal if !has_terminal => {
                 self.take_terminal(id, message.descriptors.into_iter().next()?).ok()?;
             }
@@ -251,7 +253,7 @@ impl Keeper {
     }
 
     /// Switches to tracking the process that the stage forked as its successor. Both are children of the keeper.
-    fn adopt_successor(&mut self, id: &str, pid: i32) -> Option<()> {
+    fn track_forked_process(&mut self, id: &str, pid: i32) -> Option<()> {
         let pid = Pid::from_raw(pid)?;
         // A child's PID cannot be reused until it is reaped, and only this event loop reaps.
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok();
@@ -319,7 +321,7 @@ impl Keeper {
         report.unwatch(&mut self.poller);
         let number = *number;
         let failure = match (*fault, *ready) {
-            (Some((stage::BEFORE_STEPS, errno)), _) => StartFailure::Keeper {
+            (Some((stage::INIT_FAILURE_STEP_INDEX, errno)), _) => StartFailure::Keeper {
                 doing: KeeperStep::Clone,
                 errno,
             },
@@ -351,7 +353,7 @@ fn open_log(plan: &Plan) -> Result<Option<LogFile>, Errno> {
 }
 
 /// The namespaces that `clone` creates for the stage.
-fn namespaces(plan: &Plan) -> Namespaces {
+fn clone_namespaces(plan: &Plan) -> Namespaces {
     if plan.exec_target().is_some() || plan.user_namespace().is_some() {
         return Namespaces::NONE;
     }
@@ -420,7 +422,7 @@ fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
 
 /// Creates the stdio pipes, unless the stage will create a terminal. `owner` is the container's root user,
 /// which must own them to reopen them through `/proc` or chown them to other users.
-fn streams(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<Streams, Errno> {
+fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<Streams, Errno> {
     if has_terminal {
         return Ok(Streams::default());
     }
@@ -461,7 +463,7 @@ fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<StartRequest, 
     let mut descriptors = descriptors.into_iter();
     let gate = is_gated.then(|| descriptors.next()).flatten();
     let Some(plan_file) = descriptors.next() else {
-        return Err(StartFailure::plan("the plan is missing"));
+        return Err(StartFailure::invalid_plan("the plan is missing"));
     };
     Ok(StartRequest {
         plan: parse_plan(plan_file.try_clone().map_err(copy_failed)?)?,
@@ -487,9 +489,9 @@ pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
         .and_then(|()| file.take(MAX_PLAN_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| keeper_failed(KeeperStep::Plan, Errno::from_io_error(&error).unwrap_or(Errno::IO)))?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_PLAN_BYTES) {
-        return Err(StartFailure::plan("the plan is too long"));
+        return Err(StartFailure::invalid_plan("the plan is too long"));
     }
-    serde_json::from_slice(&bytes).map_err(|error| StartFailure::plan(error.to_string()))
+    serde_json::from_slice(&bytes).map_err(|error| StartFailure::invalid_plan(error.to_string()))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
@@ -506,7 +508,7 @@ fn keeper_failed(doing: KeeperStep, errno: Errno) -> StartFailure {
 
 fn prepare_failure(error: PrepareError) -> StartFailure {
     match error {
-        PrepareError::Plan(reason) => StartFailure::plan(reason),
+        PrepareError::Plan(reason) => StartFailure::invalid_plan(reason),
         PrepareError::Step(step, reason) => StartFailure::Malformed {
             step,
             reason: reason.to_owned(),

@@ -65,7 +65,7 @@ impl Launcher {
             }
             CgroupLayout::V2 { mount, .. } => Some(mount.as_path()),
         };
-        Ok(mount.map_or_else(Vec::new, |mount| host::processes(&mount.join(group))))
+        Ok(mount.map_or_else(Vec::new, |mount| host::list_pids(&mount.join(group))))
     }
 
     /// Thaws all cgroups under the engine's, including untracked ones, because frozen processes cannot be
@@ -102,7 +102,7 @@ impl Launcher {
         };
         let removed = mounts
             .iter()
-            .map(|mount| host::remove_shared(&mount.join(self.engine_cgroup())));
+            .map(|mount| host::remove_parent_cgroup(&mount.join(self.engine_cgroup())));
         removed.fold(Ok(()), Result::and)
     }
 

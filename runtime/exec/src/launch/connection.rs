@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, SendFlags, Shutdown, shutdown};
 
-use super::{Exit, KeeperEvent, exit, lock};
+use super::{Exit, KeeperEvent, exit_from_record, lock};
 use crate::channel;
 use crate::error::ExecError;
 use crate::protocol::{
@@ -93,7 +93,7 @@ impl Connection {
         thread::Builder::new()
             .name("keeper".to_owned())
             .spawn(move || {
-                reader.read(&reports);
+                reader.read_loop(&reports);
                 drop(end);
             })
             .map_err(ExecError::io("starting a thread"))?;
@@ -168,7 +168,7 @@ impl Connection {
         let _ = shutdown(&self.socket, Shutdown::Both);
     }
 
-    fn read(&self, reports: &SyncSender<KeeperEvent>) {
+    fn read_loop(&self, reports: &SyncSender<KeeperEvent>) {
         let mut buffer = vec![0; MAX_MESSAGE_BYTES];
         while let Ok((count @ 1.., descriptors)) =
             channel::receive(self.socket.as_fd(), &mut buffer, RecvFlags::empty())
@@ -197,7 +197,10 @@ impl Connection {
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
                 // If the receiver is gone, the keeper still retains the exit status.
-                let _ = reports.send(KeeperEvent::Exited { id, exit: exit(ended) });
+                let _ = reports.send(KeeperEvent::Exited {
+                    id,
+                    exit: exit_from_record(ended),
+                });
             }
             Message::Replaced => self.replaced.store(true, Ordering::Release),
             Message::Known(_) | Message::KeepsDeadlines | Message::KnowsGates => {}

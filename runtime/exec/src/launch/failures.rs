@@ -27,7 +27,7 @@ pub(super) fn launch_error(plan: &Plan, failure: StartFailure) -> LaunchError {
             },
         },
         StartFailure::Keeper { doing, errno } => LaunchError::Stage {
-            step: doing.text().to_owned(),
+            step: doing.description().to_owned(),
             source: std::io::Error::from_raw_os_error(errno),
         },
         StartFailure::NotRunning { id } => ExecError::NotRunning { id }.into(),
@@ -91,7 +91,7 @@ mod tests {
                 "exec: \"run\": executable file not found in $PATH",
             ),
             (step(1, libc::E2BIG), "exec \"run\""),
-            (launch_error(&plan, StartFailure::plan("no")), "the plan: no"),
+            (launch_error(&plan, StartFailure::invalid_plan("no")), "the plan: no"),
             (died(None, false), "the process exited during startup"),
             (
                 died(Some(9), false),

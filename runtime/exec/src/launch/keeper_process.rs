@@ -96,7 +96,7 @@ impl KeeperProcess {
     fn move_to_own_cgroup(&self, config: &HostConfig, state: &[ContainerRecord]) {
         let mut running = state.iter().filter(|state| state.exit.is_none());
         let child = self.child.as_ref().map(Child::id);
-        let Some(keeper) = child.or_else(|| running.find_map(|state| parent_of(state.pid))) else {
+        let Some(keeper) = child.or_else(|| running.find_map(|state| parent_pid(state.pid))) else {
             return;
         };
         let moved = cgroups::keeper_cgroups(&config.cgroup_parent)
@@ -155,7 +155,7 @@ impl KeeperProcess {
 
 /// Returns a process's parent PID, which for a container is the keeper. `SO_PEERCRED` would only give the
 /// process that called `listen`.
-fn parent_of(pid: i32) -> Option<u32> {
+fn parent_pid(pid: i32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
     parent.trim().parse().ok()
@@ -230,7 +230,7 @@ fn socket() -> Result<OwnedFd, Errno> {
 
 /// Opens the sealed copy named by a hidden test setting, so that a thousand test engines can share it.
 /// Ignored if it is not sealed or differs in size from the executable.
-fn shared_copy(executable: &File) -> Option<File> {
+fn open_shared_test_executable(executable: &File) -> Option<File> {
     let copy = File::open(std::env::var_os("BERTH_TEST_SEALED_COPY")?).ok()?;
     let is_same = copy.metadata().ok()?.len() == executable.metadata().ok()?.len();
     (is_same && crate::memfd::is_sealed(&copy)).then_some(copy)
@@ -239,7 +239,7 @@ fn shared_copy(executable: &File) -> Option<File> {
 /// Copies the executable into a sealed memfd, so that a container cannot overwrite the keeper's binary.
 fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
     let mut source = File::open(executable)?;
-    if let Some(shared) = shared_copy(&source) {
+    if let Some(shared) = open_shared_test_executable(&source) {
         return Ok(shared.into());
     }
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;

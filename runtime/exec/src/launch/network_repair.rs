@@ -134,7 +134,7 @@ impl Launcher {
         for network in networks {
             let name = &network.bridge.name;
             if wiring.is_bridge_ready(&network.bridge)
-                || !wiring.has(name) && lock(&self.bridges.external).contains(name)
+                || !wiring.has_interface(name) && lock(&self.bridges.external).contains(name)
             {
                 continue;
             }
@@ -153,7 +153,7 @@ impl Launcher {
         let new = std::mem::take(&mut *lock(&self.bridges.new));
         for (id, plugged) in &attachments {
             for endpoint in &plugged.endpoints {
-                let done = match wiring.port(endpoint) {
+                let done = match wiring.port_state(endpoint) {
                     PortState::Detached(port) => wiring.reattach(port, endpoint).map_err(ExecError::from),
                     PortState::Missing if new.contains(&endpoint.bridge) => {
                         self.recreate_interface(id, &plugged.owner, endpoint)

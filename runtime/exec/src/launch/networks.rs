@@ -60,7 +60,7 @@ impl Launcher {
     /// # Errors
     /// When a netlink request fails.
     pub fn taken_subnets(&self) -> Result<Vec<netlink::UsedSubnet>, ExecError> {
-        Ok(lock(&self.bridges.subnets).taken()?)
+        Ok(lock(&self.bridges.subnets).used_subnets()?)
     }
 
     /// Removes a network's rules, then its bridge. A missing bridge is ignored, and an externally created one is kept.
@@ -91,7 +91,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When the container has exited or a system call fails.
-    pub fn join(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
+    pub fn connect_endpoint(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
         let namespace = netlink::namespace_of(pid)?;
         self.flush_stale_flows(endpoint.addresses());
         netlink::join(namespace.as_fd(), endpoint)?;
@@ -130,7 +130,7 @@ impl Launcher {
     ///
     /// # Errors
     /// When a netlink request fails.
-    pub fn leave(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
+    pub fn disconnect_endpoint(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
         // The addresses may be reused soon.
         let addresses: Vec<_> = endpoint.addresses().collect();
         self.endpoints.remove_endpoint(endpoint);
@@ -142,7 +142,9 @@ impl Launcher {
 
     /// Flushes conntrack entries left by the addresses' previous owners.
     pub(super) fn flush_stale_flows(&self, addresses: impl IntoIterator<Item = IpAddr>) {
-        let recent = self.released_addresses.take(addresses, Instant::now());
+        let recent = self
+            .released_addresses
+            .take_recently_released(addresses, Instant::now());
         recent.into_iter().for_each(conntrack::flush_flows);
     }
 
@@ -154,7 +156,7 @@ impl Launcher {
         let mut taken = Vec::new();
         let mut outcome = Ok(());
         for step in &plan.host {
-            match host::reserve(step) {
+            match host::reserve_port(step) {
                 Ok(port) => taken.extend(port),
                 Err(error) => outcome = outcome.and(Err(error)),
             }
@@ -168,9 +170,9 @@ impl Launcher {
     /// # Errors
     /// When any port is in use; none is then reserved.
     pub fn publish(&self, id: &str, steps: &[HostStep]) -> Result<(), ExecError> {
-        let taken = steps.iter().filter_map(|step| host::reserve(step).transpose());
+        let taken = steps.iter().filter_map(|step| host::reserve_port(step).transpose());
         let taken: Vec<_> = taken.collect::<Result<_, _>>()?;
-        let mut rows = steps.iter().filter_map(host::published);
+        let mut rows = steps.iter().filter_map(host::published_range);
         rows.try_for_each(|row: PublishedRange| row.check_free())?;
         self.forward_ports(steps)?;
         lock(&self.ports).insert(id.to_owned(), taken);
@@ -178,7 +180,7 @@ impl Launcher {
     }
 
     fn forward_ports(&self, steps: &[HostStep]) -> Result<(), ExecError> {
-        let published: Vec<_> = steps.iter().filter_map(host::published).collect();
+        let published: Vec<_> = steps.iter().filter_map(host::published_range).collect();
         if published.is_empty() {
             return Ok(());
         }

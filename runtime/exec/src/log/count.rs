@@ -47,7 +47,7 @@ impl LineCount {
     }
 
     /// Returns and saves the counts for the next, empty log file.
-    pub(crate) fn next(self, file: &File) -> Self {
+    pub(crate) fn start_next_file(self, file: &File) -> Self {
         let before = self.before + self.in_file;
         write_xattr(file, &before.to_string());
         Self { before, in_file: 0 }

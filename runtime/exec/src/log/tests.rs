@@ -3,7 +3,7 @@
 use super::*;
 
 /// Feeds the chunks to the line splitter and returns each record's `log` field.
-fn texts(chunks: &[&[u8]]) -> Vec<String> {
+fn logged_lines(chunks: &[&[u8]]) -> Vec<String> {
     let (mut lines, mut out) = (LineSplitter::new(Stream::Stdout), Vec::new());
     for chunk in chunks {
         lines.push(chunk, "T", &mut out);
@@ -27,20 +27,20 @@ fn record_matches_docker_format() {
 
 #[test]
 fn lines_are_reassembled_across_chunks() {
-    assert_eq!(texts(&[b"a\nb", b"c\n\nd"]), ["a\n", "bc\n", "\n", "d"]);
-    assert!(texts(&[b""]).is_empty());
-    assert_eq!(texts(&[b"\xff\n"]), ["\u{fffd}\n"]);
+    assert_eq!(logged_lines(&[b"a\nb", b"c\n\nd"]), ["a\n", "bc\n", "\n", "d"]);
+    assert!(logged_lines(&[b""]).is_empty());
+    assert_eq!(logged_lines(&[b"\xff\n"]), ["\u{fffd}\n"]);
 }
 
 #[test]
 fn long_lines_are_split() {
     let long = "x".repeat(MAX_LINE_BYTES * 2 + 1) + "\n";
-    let found = texts(&[long.as_bytes()]);
+    let found = logged_lines(&[long.as_bytes()]);
     let lengths: Vec<_> = found.iter().map(String::len).collect();
     assert_eq!(lengths, [MAX_LINE_BYTES, MAX_LINE_BYTES, 2]);
     // The newline still fits.
     let exact = "x".repeat(MAX_LINE_BYTES - 1) + "\n";
-    assert_eq!(texts(&[exact.as_bytes()]), [exact]);
+    assert_eq!(logged_lines(&[exact.as_bytes()]), [exact]);
 }
 
 #[test]
@@ -49,15 +49,15 @@ fn split_respects_utf8_boundaries() {
         let long = "x".repeat(before) + &"🦀ä€".repeat(4000) + "\n";
         for size in [1000, 4097] {
             let chunks: Vec<_> = long.as_bytes().chunks(size).collect();
-            let found = texts(&chunks);
+            let found = logged_lines(&chunks);
             assert!(found.len() > 2 && found.concat() == long, "{before} {size}");
         }
     }
     // Invalid UTF-8 is not buffered forever.
     let garbage = vec![0x80; MAX_LINE_BYTES * 3];
-    assert_eq!(texts(&[&garbage]).len(), 3);
+    assert_eq!(logged_lines(&[&garbage]).len(), 3);
     let garbage = vec![0xf0; MAX_LINE_BYTES * 3];
-    assert!(texts(&[&garbage]).len() >= 3);
+    assert!(logged_lines(&[&garbage]).len() >= 3);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn formats_rfc3339_timestamps() {
         (4_107_542_400_000_000_001, "2100-03-01T00:00:00.000000001Z"),
     ] {
         assert_eq!(rfc3339(from_nanos(nanos)), text);
-        assert_eq!(super::nanos(from_nanos(nanos)), nanos);
+        assert_eq!(super::to_unix_nanos(from_nanos(nanos)), nanos);
     }
 }
 

@@ -14,7 +14,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_micros(50);
 
 /// Waits until these interfaces are operational; since Linux 6.8 the query itself completes activation. A
 /// timeout or missing interface is ignored, since lost packets are retransmitted.
-pub(super) fn wait_for(socket: &mut Socket, interfaces: &[u32]) {
+pub(super) fn wait_until_operational(socket: &mut Socket, interfaces: &[u32]) {
     let deadline = Instant::now() + CARRIER_TIMEOUT;
     for &index in interfaces {
         let mut backoff = INITIAL_BACKOFF;

@@ -53,7 +53,7 @@ pub fn flush_flows(address: IpAddr) -> Result<(), NetworkError> {
         (CTA_TUPLE_REPLY, 0, FILTER_SOURCE_ADDRESS),
     ] {
         let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)
-            .fixed(&[family, 0, 0, 0])
+            .fixed_header(&[family, 0, 0, 0])
             .nested(tuple, |tuple| {
                 tuple.nested(CTA_TUPLE_IP, |ip| ip.attribute(kind, &octets))
             })
@@ -93,7 +93,7 @@ fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
     let failed = || NetworkError::kernel("listing UDP conntrack entries");
     let mut socket = Socket::open(Family::Netfilter).map_err(failed())?;
     let family = if ipv6 { AF_INET6 } else { AF_INET };
-    let flows = socket.dump(|| Message::new(IPCTNL_MSG_CT_GET, 0).fixed(&[family, 0, 0, 0]));
+    let flows = socket.dump(|| Message::new(IPCTNL_MSG_CT_GET, 0).fixed_header(&[family, 0, 0, 0]));
     let port = |payload: &[u8]| {
         let tuple = attribute(payload.get(4..)?, CTA_TUPLE_ORIG)?;
         let protocol = attribute(tuple, CTA_TUPLE_PROTO)?;
@@ -108,7 +108,7 @@ fn flush_udp_port(port: u16, ipv6: bool) -> Result<(), NetworkError> {
     let doing = format!("flushing the conntrack entries of UDP port {port}");
     let mut socket = Socket::open(Family::Netfilter).map_err(NetworkError::kernel(&doing))?;
     let request = Message::new(IPCTNL_MSG_CT_DELETE, 0)
-        .fixed(&[if ipv6 { AF_INET6 } else { AF_INET }, 0, 0, 0])
+        .fixed_header(&[if ipv6 { AF_INET6 } else { AF_INET }, 0, 0, 0])
         .nested(CTA_TUPLE_ORIG, |tuple| {
             tuple.nested(CTA_TUPLE_PROTO, |protocol| {
                 protocol

@@ -15,7 +15,9 @@ use super::error::NetworkError;
 use super::message::Message;
 use super::socket::{Family, Socket};
 use super::sysctl::Sysctls;
-use super::{Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, index, link_by_name, route, route6};
+use super::{
+    Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, interface_index, link_by_name, route, route6,
+};
 
 /// Opens a process's network namespace, which must not be the host's.
 ///
@@ -39,7 +41,7 @@ pub fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
 /// # Errors
 /// When the bridge does not exist or a system call fails; nothing is left behind.
 pub fn join(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Result<(), NetworkError> {
-    let veth = VethSetup::on_host(endpoint)?;
+    let veth = VethSetup::prepare_on_host(endpoint)?;
     let joined = in_namespace(namespace, || veth.attach(namespace));
     joined.inspect_err(|_| {
         // Remove the partly configured veth pair, if it was created.
@@ -55,7 +57,7 @@ pub fn set_default_route(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Resu
     in_namespace(namespace, || {
         let failed = || NetworkError::kernel("changing the default route of the container");
         let mut inside = Socket::open(Family::Route).map_err(failed())?;
-        let interface = index(&mut inside, &endpoint.interface)?;
+        let interface = interface_index(&mut inside, &endpoint.interface)?;
         send_steps(&mut inside, default_route_steps(endpoint, interface))
     })
 }
@@ -84,7 +86,7 @@ pub(super) struct VethSetup<'a> {
 
 impl<'a> VethSetup<'a> {
     /// Must be called from the host's network namespace.
-    pub(super) fn on_host(endpoint: &'a Endpoint) -> Result<Self, NetworkError> {
+    pub(super) fn prepare_on_host(endpoint: &'a Endpoint) -> Result<Self, NetworkError> {
         check_interface(&endpoint.bridge)?;
         check_interface(&endpoint.host_interface)?;
         check_interface(&endpoint.interface)?;
@@ -106,7 +108,10 @@ impl<'a> VethSetup<'a> {
         let name = &endpoint.interface;
         let (port, interface) = match add_port(host, endpoint, &self.bridge, namespace)? {
             Some(indices) => indices,
-            None => (index(host, &endpoint.host_interface)?, index(inside, name)?),
+            None => (
+                interface_index(host, &endpoint.host_interface)?,
+                interface_index(inside, name)?,
+            ),
         };
         // Fails harmlessly on a kernel without IPv6.
         drop(route::disable_ipv6_addr_gen(host, port));
@@ -128,8 +133,8 @@ impl<'a> VethSetup<'a> {
         )?;
         drop(guard);
         // Wait for carrier, so that the container's first packet is not lost.
-        carrier::wait_for(host, &[port, self.bridge.index]);
-        carrier::wait_for(inside, &[interface]);
+        carrier::wait_until_operational(host, &[port, self.bridge.index]);
+        carrier::wait_until_operational(inside, &[interface]);
         Ok(())
     }
 }
@@ -143,7 +148,7 @@ pub(super) fn configure_port(
 ) -> Result<(), NetworkError> {
     route::add_fdb_entry(host, port, endpoint.mac).map_err(connect_error())?;
     if hairpin || endpoint.isolated {
-        route::set_port(host, port, hairpin, endpoint.isolated).map_err(connect_error())?;
+        route::set_bridge_port_flags(host, port, hairpin, endpoint.isolated).map_err(connect_error())?;
     }
     Ok(())
 }
@@ -183,7 +188,10 @@ fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = 
     });
     let steps = [
         ("giving the container its address", address),
-        ("bringing up the container's interface", route::up(interface)),
+        (
+            "bringing up the container's interface",
+            route::link_up_message(interface),
+        ),
     ];
     announced.into_iter().chain(steps).chain(ipv6).chain(local)
 }
@@ -201,7 +209,7 @@ fn default_route_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Ite
 fn send_steps(inside: &mut Socket, steps: impl Iterator<Item = Step>) -> Result<(), NetworkError> {
     let (doing, messages): (Vec<_>, Vec<_>) = steps.unzip();
     inside
-        .requests(messages)
+        .send_requests(messages)
         .map_err(|(index, error)| NetworkError::kernel(doing[index])(error))
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::message::{Message, attribute, read_u32, text};
+use super::message::{Message, attribute, read_string, read_u32};
 pub(super) use super::route_lookup::RTM_NEWROUTE;
 use super::socket::{Reply, Socket};
 
@@ -89,7 +89,7 @@ pub(crate) struct LinkAddress {
     pub(crate) prefix_len: u8,
 }
 
-fn interface(family: u8, index: u32, flags: u32) -> [u8; 16] {
+fn ifinfomsg_header(family: u8, index: u32, flags: u32) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[0] = family;
     bytes[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -102,15 +102,16 @@ fn interface(family: u8, index: u32, flags: u32) -> [u8; 16] {
 pub(crate) fn add_bridge(socket: &mut Socket, name: &str, mac: [u8; 6]) -> io::Result<()> {
     socket.request(
         Message::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
-            .fixed(&interface(0, 0, 0))
-            .text(IFLA_IFNAME, name)
+            .fixed_header(&ifinfomsg_header(0, 0, 0))
+            .string_attribute(IFLA_IFNAME, name)
             .attribute(IFLA_ADDRESS, &mac)
             .nested(IFLA_LINKINFO, |info| {
-                info.text(IFLA_INFO_KIND, "bridge").nested(IFLA_INFO_DATA, |data| {
-                    data.attribute(IFLA_BR_STP_STATE, &0_u32.to_ne_bytes())
-                        .attribute(IFLA_BR_FORWARD_DELAY, &0_u32.to_ne_bytes())
-                        .attribute(IFLA_BR_MCAST_SNOOPING, &[0])
-                })
+                info.string_attribute(IFLA_INFO_KIND, "bridge")
+                    .nested(IFLA_INFO_DATA, |data| {
+                        data.attribute(IFLA_BR_STP_STATE, &0_u32.to_ne_bytes())
+                            .attribute(IFLA_BR_FORWARD_DELAY, &0_u32.to_ne_bytes())
+                            .attribute(IFLA_BR_MCAST_SNOOPING, &[0])
+                    })
             }),
     )
 }
@@ -127,26 +128,27 @@ pub(crate) fn add_veth_pair(
 ) -> io::Result<Option<(u32, u32)>> {
     let replies = socket.get(
         Message::new(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL | NLM_F_ECHO)
-            .fixed(&interface(0, 0, 0))
-            .text(IFLA_IFNAME, name)
+            .fixed_header(&ifinfomsg_header(0, 0, 0))
+            .string_attribute(IFLA_IFNAME, name)
             .attribute(IFLA_MTU, &bridge.mtu.to_ne_bytes())
             .nested(IFLA_LINKINFO, |info| {
-                info.text(IFLA_INFO_KIND, "veth").nested(IFLA_INFO_DATA, |data| {
-                    // Setting the peer up in this message would fail with `ENOTCONN`.
-                    data.nested(VETH_INFO_PEER, |end| {
-                        end.fixed(&interface(0, 0, 0))
-                            .text(IFLA_IFNAME, peer)
-                            .attribute(IFLA_ADDRESS, &peer_mac)
-                            .attribute(IFLA_MTU, &bridge.mtu.to_ne_bytes())
-                            .attribute(IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes())
+                info.string_attribute(IFLA_INFO_KIND, "veth")
+                    .nested(IFLA_INFO_DATA, |data| {
+                        // Setting the peer up in this message would fail with `ENOTCONN`.
+                        data.nested(VETH_INFO_PEER, |end| {
+                            end.fixed_header(&ifinfomsg_header(0, 0, 0))
+                                .string_attribute(IFLA_IFNAME, peer)
+                                .attribute(IFLA_ADDRESS, &peer_mac)
+                                .attribute(IFLA_MTU, &bridge.mtu.to_ne_bytes())
+                                .attribute(IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes())
+                        })
                     })
-                })
             }),
     )?;
-    Ok(replies.iter().find_map(read_pair))
+    Ok(replies.iter().find_map(parse_veth_indices))
 }
 
-fn read_pair(reply: &Reply) -> Option<(u32, u32)> {
+fn parse_veth_indices(reply: &Reply) -> Option<(u32, u32)> {
     if reply.kind != RTM_NEWLINK {
         return None;
     }
@@ -155,10 +157,10 @@ fn read_pair(reply: &Reply) -> Option<(u32, u32)> {
 }
 
 /// Sets a bridge port's hairpin and isolation flags.
-pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: bool) -> io::Result<()> {
+pub(crate) fn set_bridge_port_flags(socket: &mut Socket, port: u32, hairpin: bool, isolated: bool) -> io::Result<()> {
     socket.request(
         Message::new(RTM_SETLINK, 0)
-            .fixed(&interface(AF_BRIDGE, port, 0))
+            .fixed_header(&ifinfomsg_header(AF_BRIDGE, port, 0))
             .nested(IFLA_PROTINFO, |info| {
                 info.attribute(IFLA_BRPORT_MODE, &[u8::from(hairpin)])
                     .attribute(IFLA_BRPORT_ISOLATED, &[u8::from(isolated)])
@@ -169,7 +171,7 @@ pub(crate) fn set_port(socket: &mut Socket, port: u32, hairpin: bool, isolated: 
 /// Disables IPv6 address generation on an interface. A bridge port needs no address, and each new one makes
 /// the kernel scan all the others, which is slow with a thousand ports.
 pub(crate) fn disable_ipv6_addr_gen(socket: &mut Socket, index: u32) -> io::Result<()> {
-    let message = Message::new(RTM_SETLINK, 0).fixed(&interface(0, index, 0));
+    let message = Message::new(RTM_SETLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0));
     socket.request(message.nested(IFLA_AF_SPEC, |families| {
         families.nested(u16::from(AF_INET6), |ipv6| {
             ipv6.attribute(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE])
@@ -179,21 +181,21 @@ pub(crate) fn disable_ipv6_addr_gen(socket: &mut Socket, index: u32) -> io::Resu
 
 /// Attaches an interface to a bridge and brings it up.
 pub(crate) fn enslave(socket: &mut Socket, port: u32, bridge: u32) -> io::Result<()> {
-    let message = Message::new(RTM_NEWLINK, 0).fixed(&interface(0, port, IFF_UP));
+    let message = Message::new(RTM_NEWLINK, 0).fixed_header(&ifinfomsg_header(0, port, IFF_UP));
     socket.request(message.attribute(IFLA_MASTER, &bridge.to_ne_bytes()))
 }
 
 pub(crate) fn set_mtu(socket: &mut Socket, index: u32, mtu: u32) -> io::Result<()> {
-    let message = Message::new(RTM_NEWLINK, 0).fixed(&interface(0, index, 0));
+    let message = Message::new(RTM_NEWLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0));
     socket.request(message.attribute(IFLA_MTU, &mtu.to_ne_bytes()))
 }
 
-pub(crate) fn set_up(socket: &mut Socket, index: u32) -> io::Result<()> {
-    socket.request(up(index))
+pub(crate) fn set_link_up(socket: &mut Socket, index: u32) -> io::Result<()> {
+    socket.request(link_up_message(index))
 }
 
-pub(crate) fn up(index: u32) -> Message {
-    Message::new(RTM_NEWLINK, 0).fixed(&interface(0, index, IFF_UP))
+pub(crate) fn link_up_message(index: u32) -> Message {
+    Message::new(RTM_NEWLINK, 0).fixed_header(&ifinfomsg_header(0, index, IFF_UP))
 }
 
 /// Adds a static FDB entry for a bridge port. The MAC address may be reused while its previous port still exists.
@@ -202,14 +204,14 @@ pub(crate) fn add_fdb_entry(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io:
     let [s0, s1] = NUD_NOARP.to_ne_bytes();
     let neighbour = [AF_BRIDGE, 0, 0, 0, p0, p1, p2, p3, s0, s1, NTF_MASTER, 0];
     let message = Message::new(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE);
-    socket.request(message.fixed(&neighbour).attribute(NDA_LLADDR, &mac))
+    socket.request(message.fixed_header(&neighbour).attribute(NDA_LLADDR, &mac))
 }
 
 /// Builds the message that enables gratuitous ARP on link up, so that neighbours update their entry for a
 /// reused address.
 pub(crate) fn arp_notify_message(index: u32) -> Message {
     Message::new(RTM_NEWLINK, 0)
-        .fixed(&interface(0, index, 0))
+        .fixed_header(&ifinfomsg_header(0, index, 0))
         .nested(IFLA_AF_SPEC, |families| {
             families.nested(AF_INET.into(), |family| {
                 family.nested(IFLA_INET_CONF, |settings| {
@@ -219,15 +221,15 @@ pub(crate) fn arp_notify_message(index: u32) -> Message {
         })
 }
 
-pub(crate) fn delete(socket: &mut Socket, index: u32) -> io::Result<()> {
-    socket.request(Message::new(RTM_DELLINK, 0).fixed(&interface(0, index, 0)))
+pub(crate) fn delete_link(socket: &mut Socket, index: u32) -> io::Result<()> {
+    socket.request(Message::new(RTM_DELLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0)))
 }
 
 /// Looks an interface up by name.
-pub(crate) fn link(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> {
+pub(crate) fn link_by_name(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> {
     let request = Message::new(RTM_GETLINK, 0)
-        .fixed(&interface(0, 0, 0))
-        .text(IFLA_IFNAME, name);
+        .fixed_header(&ifinfomsg_header(0, 0, 0))
+        .string_attribute(IFLA_IFNAME, name);
     match socket.get(request) {
         Ok(replies) => Ok(replies.iter().find_map(read_link)),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
@@ -237,7 +239,7 @@ pub(crate) fn link(socket: &mut Socket, name: &str) -> io::Result<Option<Link>> 
 
 /// Looks an interface up by index.
 pub(crate) fn link_by_index(socket: &mut Socket, index: u32) -> io::Result<Option<Link>> {
-    match socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0))) {
+    match socket.get(Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0))) {
         Ok(replies) => Ok(replies.iter().find_map(read_link)),
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
         Err(error) => Err(error),
@@ -246,7 +248,7 @@ pub(crate) fn link_by_index(socket: &mut Socket, index: u32) -> io::Result<Optio
 
 /// Whether the interface's operational state is up; true if the kernel does not report it.
 pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool> {
-    let replies = socket.get(Message::new(RTM_GETLINK, 0).fixed(&interface(0, index, 0)))?;
+    let replies = socket.get(Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0)))?;
     let state = replies
         .iter()
         .find_map(|reply| attribute(reply.payload.get(16..)?, IFLA_OPERSTATE)?.first());
@@ -256,14 +258,14 @@ pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool
 /// Lists all bridge ports, without link types. Dumping all interfaces would be quadratic in the number of
 /// containers (250 ms at 1,000) and block all network changes meanwhile.
 pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
-    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(AF_BRIDGE, 0, 0)))?;
+    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(AF_BRIDGE, 0, 0)))?;
     Ok(replies.iter().filter_map(read_link).collect())
 }
 
 /// All interfaces.
 #[cfg(test)]
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
-    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed(&interface(0, 0, 0)))?;
+    let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, 0, 0)))?;
     Ok(replies.iter().filter_map(read_link).collect())
 }
 
@@ -275,8 +277,8 @@ fn read_link(reply: &Reply) -> Option<Link> {
     let kind = attribute(parts, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
     Some(Link {
         index: read_u32(&reply.payload, 4)?,
-        name: text(attribute(parts, IFLA_IFNAME)?),
-        kind: kind.map(text).unwrap_or_default(),
+        name: read_string(attribute(parts, IFLA_IFNAME)?),
+        kind: kind.map(read_string).unwrap_or_default(),
         mac: attribute(parts, IFLA_ADDRESS).unwrap_or_default().to_vec(),
         mtu: read_u32(attribute(parts, IFLA_MTU)?, 0)?,
         master: attribute(parts, IFLA_MASTER).and_then(|master| read_u32(master, 0)),
@@ -299,7 +301,7 @@ pub(crate) fn add_address_message(index: u32, address: Ipv4Addr, prefix_len: u8)
     let mut fixed = [AF_INET, prefix_len, 0, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
     Message::new(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL)
-        .fixed(&fixed)
+        .fixed_header(&fixed)
         .attribute(IFA_LOCAL, &address.octets())
         .attribute(IFA_ADDRESS, &address.octets())
         .attribute(IFA_BROADCAST, &broadcast.octets())
@@ -313,7 +315,9 @@ pub(crate) fn remove_address(socket: &mut Socket, index: u32, address: IpAddr, p
     };
     let mut fixed = [family, prefix_len, 0, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
-    let request = Message::new(RTM_DELADDR, 0).fixed(&fixed).attribute(IFA_LOCAL, &octets);
+    let request = Message::new(RTM_DELADDR, 0)
+        .fixed_header(&fixed)
+        .attribute(IFA_LOCAL, &octets);
     match socket.request(request) {
         Err(error) if error.raw_os_error() == Some(libc::EADDRNOTAVAIL) => Ok(()),
         result => result,
@@ -322,7 +326,7 @@ pub(crate) fn remove_address(socket: &mut Socket, index: u32, address: IpAddr, p
 
 /// The IPv4 addresses of all interfaces.
 pub(crate) fn addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
-    let replies = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
+    let replies = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed_header(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
     Ok(replies.iter().filter_map(read_address).collect())
 }
 
@@ -346,7 +350,7 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
 pub(crate) fn default_route(gateway: Ipv4Addr, index: u32) -> Message {
     let fixed = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0];
     Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
-        .fixed(&fixed)
+        .fixed_header(&fixed)
         .attribute(RTA_GATEWAY, &gateway.octets())
         .attribute(RTA_OIF, &index.to_ne_bytes())
 }

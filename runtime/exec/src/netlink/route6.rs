@@ -31,7 +31,7 @@ pub(crate) fn add_address_message(index: u32, address: Ipv6Addr, prefix_len: u8)
     let mut fixed = [AF_INET6, prefix_len, IFA_F_NODAD, 0, 0, 0, 0, 0];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
     Message::new(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE)
-        .fixed(&fixed)
+        .fixed_header(&fixed)
         .attribute(IFA_ADDRESS, &address.octets())
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn default_route(gateway: Ipv6Addr, index: u32) -> Message {
         0,
     ];
     Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
-        .fixed(&fixed)
+        .fixed_header(&fixed)
         .attribute(RTA_GATEWAY, &gateway.octets())
         .attribute(RTA_OIF, &index.to_ne_bytes())
 }

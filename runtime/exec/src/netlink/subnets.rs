@@ -8,7 +8,7 @@ use super::message::{Message, attribute, read_u32};
 use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
 use super::route_lookup::{RTA_DST, RTM_GETROUTE};
 use super::socket::{Family, InterfaceMonitor, Reply, Socket};
-use super::{bridge_mac, masked};
+use super::{bridge_mac, network_address};
 
 const RTA_TABLE: u16 = 15;
 const AF_INET: u8 = 2;
@@ -28,7 +28,7 @@ pub struct UsedSubnet {
 /// # Errors
 /// When a netlink request fails.
 pub fn taken_subnets() -> Result<Vec<UsedSubnet>, NetworkError> {
-    HostSubnets::default().taken()
+    HostSubnets::default().used_subnets()
 }
 
 /// A cache of the host's addresses and routes. Additions arrive as netlink notifications. A removal forces a
@@ -56,7 +56,7 @@ impl HostSubnets {
     }
 
     /// See [`taken_subnets`].
-    pub(crate) fn taken(&mut self) -> Result<Vec<UsedSubnet>, NetworkError> {
+    pub(crate) fn used_subnets(&mut self) -> Result<Vec<UsedSubnet>, NetworkError> {
         let cache = self
             .refresh()
             .map_err(NetworkError::kernel("listing the routes of the host"))?;
@@ -81,7 +81,7 @@ impl SubnetCache {
         let mut socket = Socket::open(Family::Route)?;
         let mut fixed = [0; 12];
         fixed[0] = AF_INET;
-        let routes = socket.dump(|| Message::new(RTM_GETROUTE, 0).fixed(&fixed))?;
+        let routes = socket.dump(|| Message::new(RTM_GETROUTE, 0).fixed_header(&fixed))?;
         Ok(Self {
             changes,
             addresses: route::addresses(&mut socket)?,
@@ -93,9 +93,9 @@ impl SubnetCache {
     fn apply_changes(mut self) -> Option<Self> {
         for change in self.changes.take()? {
             if let Some(address) = route::read_address(&change) {
-                add(&mut self.addresses, address);
+                push_unique(&mut self.addresses, address);
             } else if let Some(route) = read_route(&change) {
-                add(&mut self.routes, route);
+                push_unique(&mut self.routes, route);
             } else if matches!(change.kind, RTM_NEWLINK | RTM_DELLINK) {
                 let (link, flags) = (read_u32(&change.payload, 4)?, read_u32(&change.payload, 8)?);
                 let is_down = change.kind == RTM_DELLINK || flags & IFF_UP == 0;
@@ -110,7 +110,7 @@ impl SubnetCache {
     }
 }
 
-fn add<T: PartialEq>(all: &mut Vec<T>, one: T) {
+fn push_unique<T: PartialEq>(all: &mut Vec<T>, one: T) {
     if !all.contains(&one) {
         all.push(one);
     }
@@ -123,7 +123,7 @@ fn add<T: PartialEq>(all: &mut Vec<T>, one: T) {
 pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> {
     let failed = || NetworkError::kernel(format!("looking up the bridge {name:?}"));
     let mut socket = Socket::open(Family::Route).map_err(failed())?;
-    let Some(link) = route::link(&mut socket, name).map_err(failed())? else {
+    let Some(link) = route::link_by_name(&mut socket, name).map_err(failed())? else {
         return Ok(None);
     };
     let addresses = route::addresses(&mut socket).map_err(failed())?;
@@ -131,7 +131,7 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> 
     // Berth's bridges have a MAC derived from their IP address.
     let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
     Ok(marked.map(|found| UsedSubnet {
-        address: masked(found.address, found.prefix_len),
+        address: network_address(found.address, found.prefix_len),
         prefix_len: found.prefix_len,
     }))
 }

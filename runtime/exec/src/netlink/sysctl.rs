@@ -38,7 +38,7 @@ impl PrivateProcfs {
     }
 
     /// Returns the current private mount, or `None` if procfs cannot be mounted.
-    fn take() -> Option<Arc<OwnedFd>> {
+    fn acquire_mount() -> Option<Arc<OwnedFd>> {
         let mut view = PRIVATE_PROCFS.lock().unwrap_or_else(PoisonError::into_inner);
         if view.as_ref().is_none_or(|view| view.uses_left == 0) {
             *view = PrivateProcfs::new().ok();
@@ -56,7 +56,7 @@ pub(crate) struct Sysctls(Option<Arc<OwnedFd>>);
 impl Sysctls {
     /// Sysctl access for the new namespace that the calling thread is in.
     pub(crate) fn for_new_namespace() -> Self {
-        Self(PrivateProcfs::take())
+        Self(PrivateProcfs::acquire_mount())
     }
 
     fn open(&self, path: &str, flags: OFlags) -> io::Result<File> {
@@ -68,7 +68,7 @@ impl Sysctls {
         Ok(found?.into())
     }
 
-    fn put(&self, path: &str, value: &str) -> io::Result<()> {
+    fn write_value(&self, path: &str, value: &str) -> io::Result<()> {
         self.open(path, OFlags::WRONLY)?.write_all(value.as_bytes())
     }
 
@@ -77,21 +77,21 @@ impl Sysctls {
         if self.get(path)?.as_deref() == Some(value) {
             return Ok(());
         }
-        self.put(path, value).map_err(failure(path))
+        self.write_value(path, value).map_err(sysctl_error(path))
     }
 
     /// Like [`Sysctls::set`], but ignores a missing sysctl, as on a kernel without IPv6.
     pub(crate) fn set_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
         match self.get(path)? {
-            Some(now) if now != value => self.put(path, value).map_err(failure(path)),
+            Some(now) if now != value => self.write_value(path, value).map_err(sysctl_error(path)),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Writes a sysctl without reading it first. Ignores a missing sysctl.
     pub(crate) fn write_if_exists(&self, path: &str, value: &str) -> Result<(), NetworkError> {
-        match self.put(path, value) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(path)(error)),
+        match self.write_value(path, value) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(sysctl_error(path)(error)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -105,7 +105,7 @@ impl Sysctls {
         match read {
             Ok(_) => Ok(Some(value.trim_end().to_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failure(path)(error)),
+            Err(error) => Err(sysctl_error(path)(error)),
         }
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn get(path: &str) -> Result<Option<String>, NetworkError> {
     Sysctls::default().get(path)
 }
 
-fn failure(path: &str) -> impl FnOnce(io::Error) -> NetworkError {
+fn sysctl_error(path: &str) -> impl FnOnce(io::Error) -> NetworkError {
     let path = path.to_owned();
     move |source| NetworkError::Setting { path, source }
 }

@@ -61,7 +61,7 @@ fn in_host_netns(test: impl FnOnce() + Send) {
         let host = scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).expect("these tests need root");
             let mut socket = Socket::open(Family::Route).unwrap();
-            route::set_up(&mut socket, route::LOOPBACK).unwrap();
+            route::set_link_up(&mut socket, route::LOOPBACK).unwrap();
             sysctl::set("net/ipv4/ip_forward", "0").unwrap();
             test();
         });
@@ -77,7 +77,7 @@ fn loopback_only_namespace() -> Result<OwnedFd, NetworkError> {
 }
 
 /// Runs `work` in a container's network namespace.
-fn inside<T: Send>(namespace: &OwnedFd, work: impl FnOnce() -> T + Send) -> T {
+fn run_in_netns<T: Send>(namespace: &OwnedFd, work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let worker = scope.spawn(|| {
             setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET).unwrap();
@@ -117,7 +117,7 @@ fn is_unreachable(address: Ipv4Addr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), UNREACHABLE_TIMEOUT).is_err()
 }
 
-fn published(host_address: impl Into<IpAddr>, host_port: u16, address: impl Into<IpAddr>, port: u16) -> PortForward {
+fn port_forward(host_address: impl Into<IpAddr>, host_port: u16, address: impl Into<IpAddr>, port: u16) -> PortForward {
     PortForward {
         protocol: Protocol::Tcp,
         host_address: host_address.into(),
@@ -149,7 +149,7 @@ fn published_port_is_reachable_from_host_and_containers() {
             let namespace = connect(&web).unwrap();
             let other = connect(&endpoint(&bridge, 3)).unwrap();
             serve(&namespace, 80);
-            let port = published(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80);
+            let port = port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80);
             nft::publish(TABLE, &[port]).unwrap();
 
             let gateway = bridge.address;
@@ -173,11 +173,11 @@ fn published_port_is_reachable_from_host_and_containers() {
                 "172.29.0.1",
                 "host by the bridge's address"
             );
-            let direct = inside(&other, || observed_source(web.address, 80)).unwrap();
+            let direct = run_in_netns(&other, || observed_source(web.address, 80)).unwrap();
             assert_eq!(direct, "172.29.0.3", "container to container");
-            let by_host = inside(&other, || observed_source(gateway, 8000)).unwrap();
+            let by_host = run_in_netns(&other, || observed_source(gateway, 8000)).unwrap();
             assert_eq!(by_host, "172.29.0.1", "container to container by the host");
-            let itself = inside(&namespace, || observed_source(gateway, 8000)).unwrap();
+            let itself = run_in_netns(&namespace, || observed_source(gateway, 8000)).unwrap();
             assert_eq!(itself, "172.29.0.1", "container to itself by the host");
 
             nft::unpublish(TABLE, &[port]).unwrap();
@@ -197,17 +197,17 @@ fn port_is_published_only_on_its_host_address() {
         let namespace = connect(&web).unwrap();
         serve(&namespace, 80);
         serve(&namespace, 81);
-        let local = published(Ipv4Addr::LOCALHOST, 8000, web.address, 80);
+        let local = port_forward(Ipv4Addr::LOCALHOST, 8000, web.address, 80);
         nft::publish(TABLE, &[local]).unwrap();
         observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
         assert!(is_unreachable(bridge.address, 8000));
-        let everywhere = published(Ipv4Addr::UNSPECIFIED, 8001, web.address, 81);
+        let everywhere = port_forward(Ipv4Addr::UNSPECIFIED, 8001, web.address, 81);
         nft::publish(TABLE, &[local, everywhere]).unwrap();
         assert_eq!(nft::list_published(TABLE).unwrap(), [everywhere, local]);
         observed_source(bridge.address, 8001).unwrap();
 
-        let conflicting = published(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
-        let fresh = published(Ipv4Addr::LOCALHOST, 8002, Ipv4Addr::new(172, 29, 0, 9), 80);
+        let conflicting = port_forward(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
+        let fresh = port_forward(Ipv4Addr::LOCALHOST, 8002, Ipv4Addr::new(172, 29, 0, 9), 80);
         let error = nft::publish(TABLE, &[fresh, conflicting]).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -251,12 +251,12 @@ fn external_hosts_reach_only_published_ports() {
         let namespace = connect(&web).unwrap();
         serve(&namespace, 80);
         serve(&outside, 80);
-        nft::publish(TABLE, &[published(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
+        nft::publish(TABLE, &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
 
-        let seen = inside(&outside, || observed_source(uplink.address, 8000)).unwrap();
+        let seen = run_in_netns(&outside, || observed_source(uplink.address, 8000)).unwrap();
         assert_eq!(seen, "198.51.100.2", "the source is kept");
-        assert!(inside(&outside, || is_unreachable(web.address, 80)));
-        let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
+        assert!(run_in_netns(&outside, || is_unreachable(web.address, 80)));
+        let seen = run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
         assert_eq!(seen, "198.51.100.1", "the container's address is masqueraded");
     });
 }
@@ -282,13 +282,16 @@ fn network_without_masquerade_keeps_source_address() {
         let (namespace, outside) = (connect(&web).unwrap(), connect(&neighbour).unwrap());
         serve(&namespace, 80);
         serve(&outside, 80);
-        let seen = inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
+        let seen = run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
         assert_eq!(
             seen,
             web.address.to_string(),
             "the source address is kept and the reply arrives"
         );
-        assert!(inside(&outside, || is_unreachable(web.address, 80)), "not published");
+        assert!(
+            run_in_netns(&outside, || is_unreachable(web.address, 80)),
+            "not published"
+        );
     });
 }
 
@@ -300,10 +303,10 @@ fn containers_cannot_reach_host_loopback() {
         nft::ensure_table(TABLE, &bridge).unwrap();
         let namespace = connect(&endpoint(&bridge, 2)).unwrap();
         // Without its own 127.0.0.1 the container sends packets for it to the host.
-        inside(&namespace, || {
+        run_in_netns(&namespace, || {
             let delete_address = Message::new(21, 0)
-                .fixed(&[2, 8, 0, 0])
-                .fixed(&route::LOOPBACK.to_ne_bytes())
+                .fixed_header(&[2, 8, 0, 0])
+                .fixed_header(&route::LOOPBACK.to_ne_bytes())
                 .attribute(2, &Ipv4Addr::LOCALHOST.octets());
             let mut socket = Socket::open(Family::Route).unwrap();
             socket.request(delete_address).unwrap();
@@ -311,10 +314,10 @@ fn containers_cannot_reach_host_loopback() {
         });
         let private = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = private.local_addr().unwrap().port();
-        assert!(inside(&namespace, || is_unreachable(Ipv4Addr::LOCALHOST, port)));
+        assert!(run_in_netns(&namespace, || is_unreachable(Ipv4Addr::LOCALHOST, port)));
         nft::remove_table(TABLE).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let reached = inside(&namespace, || TcpStream::connect_timeout(&address, TIMEOUT));
+        let reached = run_in_netns(&namespace, || TcpStream::connect_timeout(&address, TIMEOUT));
         reached.expect("reachable once the nftables table is removed");
     });
 }
@@ -328,7 +331,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
         let (first, second) = (endpoint(&bridge, 2), endpoint(&bridge, 3));
         let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
         let receivers = namespaces.each_ref().map(|namespace| {
-            let socket = inside(namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
+            let socket = run_in_netns(namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
             socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             socket
         });
@@ -337,7 +340,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
         for (endpoint, receiver) in [&first, &second].into_iter().zip(&receivers) {
             let port = PortForward {
                 protocol: Protocol::Udp,
-                ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
+                ..port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
             };
             nft::publish(TABLE, &[port]).unwrap();
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
@@ -357,12 +360,12 @@ fn publishing_udp_port_redirects_existing_flow() {
         nft::ensure_table(TABLE, &bridge).unwrap();
         let endpoint = endpoint(&bridge, 2);
         let namespace = connect(&endpoint).unwrap();
-        let receiver = inside(&namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
+        let receiver = run_in_netns(&namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
         receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
         let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = PortForward {
             protocol: Protocol::Udp,
-            ..published(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
+            ..port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
         // With many ports, only those with conntrack entries are flushed.
         let more = (5290..5310).map(|host_port| PortForward { host_port, ..port });
@@ -405,7 +408,7 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
         let port = host.local_addr().unwrap().port();
         let reaches = |bridge: &BridgeConfig| {
             let namespace = connect(&endpoint(bridge, 2)).unwrap();
-            inside(&namespace, || !is_unreachable(own.address, port))
+            run_in_netns(&namespace, || !is_unreachable(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
         // Adding the networks one at a time gives the same result.
@@ -427,7 +430,7 @@ fn the_first_packet_of_a_container_arrives() {
         host.set_read_timeout(Some(TIMEOUT)).unwrap();
         for last in 2..=100 {
             let namespace = connect(&endpoint(&bridge, last)).unwrap();
-            inside(&namespace, || {
+            run_in_netns(&namespace, || {
                 // An ARP retry would hide the loss of the first request.
                 sysctl::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
                 let container = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
@@ -444,10 +447,10 @@ fn the_first_packet_of_a_container_arrives() {
 fn mtus(bridge: &BridgeConfig) -> (u32, u32) {
     let namespace = connect(&endpoint(bridge, 2)).unwrap();
     let mtu = |name: &str| {
-        let link = route::link(&mut Socket::open(Family::Route).unwrap(), name);
+        let link = route::link_by_name(&mut Socket::open(Family::Route).unwrap(), name);
         link.unwrap().unwrap().mtu
     };
-    let found = (inside(&namespace, || mtu("eth0")), mtu(&bridge.name));
+    let found = (run_in_netns(&namespace, || mtu("eth0")), mtu(&bridge.name));
     disconnect(&endpoint(bridge, 2).host_interface).unwrap();
     found
 }
@@ -467,7 +470,7 @@ fn mtu_follows_default_route() {
         };
         ensure_bridge(&uplink).unwrap();
         let mut socket = Socket::open(Family::Route).unwrap();
-        let out = super::index(&mut socket, &uplink.name).unwrap();
+        let out = super::interface_index(&mut socket, &uplink.name).unwrap();
         socket
             .request(route::default_route(Ipv4Addr::new(10, 9, 8, 1), out))
             .unwrap();
@@ -531,12 +534,12 @@ fn engines_share_a_host() {
         let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
         serve(&namespaces[0], 80);
         serve(&namespaces[1], 80);
-        nft::publish("one", &[published(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)]).unwrap();
-        nft::publish("two", &[published(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)]).unwrap();
+        nft::publish("one", &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)]).unwrap();
+        nft::publish("two", &[port_forward(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)]).unwrap();
         observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
         observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
-        assert!(inside(&namespaces[0], || is_unreachable(second.address, 80)));
-        let by_host = inside(&namespaces[0], || observed_source(one.address, 8001)).unwrap();
+        assert!(run_in_netns(&namespaces[0], || is_unreachable(second.address, 80)));
+        let by_host = run_in_netns(&namespaces[0], || observed_source(one.address, 8001)).unwrap();
         assert_eq!(by_host, "172.30.0.1", "a published port of the other engine");
 
         nft::remove_table("one").unwrap();
@@ -559,17 +562,17 @@ fn external_bridge_is_not_removed() {
         };
         assert_eq!(addresses(&mut socket), 1);
         remove_bridge(&bridge, None).unwrap();
-        let left = route::link(&mut socket, &bridge.name).unwrap();
+        let left = route::link_by_name(&mut socket, &bridge.name).unwrap();
         assert_eq!(left.as_ref().map(|link| link.kind.as_str()), Some("bridge"));
         assert_eq!(addresses(&mut socket), 0, "the address that was assigned is removed");
         remove_bridge(&bridge, None).unwrap();
         // Berth's own bridge is removed, even if another engine process created it.
         let link = left.unwrap();
-        route::delete(&mut socket, link.index).unwrap();
+        route::delete_link(&mut socket, link.index).unwrap();
         assert!(ensure_bridge(&bridge).unwrap());
         assert!(!ensure_bridge(&bridge).unwrap());
         remove_bridge(&bridge, None).unwrap();
-        assert_eq!(route::link(&mut socket, &bridge.name).unwrap(), None);
+        assert_eq!(route::link_by_name(&mut socket, &bridge.name).unwrap(), None);
     });
 }
 
@@ -585,11 +588,11 @@ fn new_bridge_is_removed_when_setup_fails() {
         let bridge = bridge();
         ensure_bridge(&bridge).unwrap_err();
         let mut socket = Socket::open(Family::Route).unwrap();
-        assert_eq!(route::link(&mut socket, &bridge.name).unwrap(), None);
+        assert_eq!(route::link_by_name(&mut socket, &bridge.name).unwrap(), None);
         // A pre-existing bridge is kept.
         route::add_bridge(&mut socket, &bridge.name, [0x0a, 1, 2, 3, 4, 5]).unwrap();
         ensure_bridge(&bridge).unwrap_err();
-        assert!(route::link(&mut socket, &bridge.name).unwrap().is_some());
+        assert!(route::link_by_name(&mut socket, &bridge.name).unwrap().is_some());
     });
 }
 
@@ -667,9 +670,9 @@ fn container_without_network_has_only_loopback() {
     in_host_netns(|| {
         let namespace = loopback_only_namespace().unwrap();
         serve(&namespace, 80);
-        let seen = inside(&namespace, || observed_source(Ipv4Addr::LOCALHOST, 80)).unwrap();
+        let seen = run_in_netns(&namespace, || observed_source(Ipv4Addr::LOCALHOST, 80)).unwrap();
         assert_eq!(seen, "127.0.0.1");
-        assert!(inside(&namespace, || {
+        assert!(run_in_netns(&namespace, || {
             UdpSocket::bind("0.0.0.0:0").unwrap().connect("192.0.2.1:1").is_err()
         }));
     });

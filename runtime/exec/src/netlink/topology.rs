@@ -35,7 +35,7 @@ impl LinkSnapshot {
         let mut links: BTreeMap<_, _> = ports.into_iter().map(|link| (link.name.clone(), link)).collect();
         for name in names {
             if !links.contains_key(*name)
-                && let Some(link) = route::link(&mut host, name).map_err(failed())?
+                && let Some(link) = route::link_by_name(&mut host, name).map_err(failed())?
             {
                 links.insert(link.name.clone(), link);
             }
@@ -48,7 +48,7 @@ impl LinkSnapshot {
     }
 
     /// Whether there is an interface of this name.
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has_interface(&self, name: &str) -> bool {
         self.links.contains_key(name)
     }
 
@@ -62,7 +62,7 @@ impl LinkSnapshot {
     }
 
     /// The state of an endpoint's bridge port.
-    pub(crate) fn port(&self, endpoint: &Endpoint) -> PortState {
+    pub(crate) fn port_state(&self, endpoint: &Endpoint) -> PortState {
         let Some(bridge) = self.links.get(&endpoint.bridge) else {
             return PortState::Attached;
         };

@@ -151,7 +151,7 @@ pub(super) enum Field {
 
 impl Field {
     /// The field's `nft` data type ID.
-    pub(super) fn kind(self) -> u32 {
+    pub(super) fn nft_type_id(self) -> u32 {
         match self {
             Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 7,
             Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) => 8,
@@ -159,7 +159,7 @@ impl Field {
         }
     }
 
-    pub(super) fn bytes(self) -> u32 {
+    pub(super) fn size_bytes(self) -> u32 {
         match self {
             Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 4,
             Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) | Self::In | Self::Out => 16,
@@ -168,18 +168,18 @@ impl Field {
 
     fn load(self, list: Message, register: u32) -> Message {
         let (offset, prefix) = match self {
-            Self::In => return meta(list, META_IIFNAME, register),
-            Self::Out => return meta(list, META_OIFNAME, register),
+            Self::In => return load_meta(list, META_IIFNAME, register),
+            Self::Out => return load_meta(list, META_OIFNAME, register),
             Self::Source(prefix @ Prefix::V4(_)) => (SOURCE_OFFSET, prefix),
             Self::Source(prefix @ Prefix::V6(_)) => (SOURCE_OFFSET6, prefix),
             Self::Destination(prefix @ Prefix::V4(_)) => (DESTINATION_OFFSET, prefix),
             Self::Destination(prefix @ Prefix::V6(_)) => (DESTINATION_OFFSET6, prefix),
         };
-        let list = payload(list, NETWORK_HEADER, offset, self.bytes(), register);
+        let list = load_payload(list, NETWORK_HEADER, offset, self.size_bytes(), register);
         if prefix == Prefix::ADDRESS6 {
             return list;
         }
-        and(list, register, &prefix.mask())
+        bitwise_and(list, register, &prefix.mask())
     }
 }
 
@@ -205,76 +205,81 @@ impl Expression {
     /// Appends the expression to a rule's expression list.
     pub(super) fn encode(&self, list: Message) -> Message {
         match self {
-            Self::Ipv4 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
-            Self::Ipv6 => compare(meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV6]),
+            Self::Ipv4 => compare(load_meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
+            Self::Ipv6 => compare(load_meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV6]),
             Self::InputInterface(name, test) => compare_name(list, META_IIFNAME, name, *test),
             Self::In(fields, set) => set_lookup(list, fields, *set, Comparison::Is),
             Self::NotIn(fields, set) => set_lookup(list, fields, *set, Comparison::IsNot),
             Self::InputIsVirtual => compare_name(list, META_IIFKIND, NO_KIND, Comparison::IsNot),
             Self::OutputIsVirtual => compare_name(list, META_OIFKIND, NO_KIND, Comparison::IsNot),
-            Self::From(network, mask) => in_network(list, SOURCE_OFFSET, *network, *mask),
-            Self::To(network, mask) => in_network(list, DESTINATION_OFFSET, *network, *mask),
+            Self::From(network, mask) => match_subnet(list, SOURCE_OFFSET, *network, *mask),
+            Self::To(network, mask) => match_subnet(list, DESTINATION_OFFSET, *network, *mask),
             Self::To6(network, length, test) => {
                 let prefix = Prefix::V6(*length);
                 let list = Field::Destination(prefix).load(list, REGISTER);
                 compare(list, test.operation(), &prefix.network_address((*network).into()))
             }
             Self::ToHost => {
-                let list = expression(list, "fib", |fib| {
-                    number(number(number(fib, 1, REGISTER), 2, FIB_RESULT_TYPE), 3, FIB_DESTINATION)
+                let list = append_expression(list, "fib", |fib| {
+                    append_u32(
+                        append_u32(append_u32(fib, 1, REGISTER), 2, FIB_RESULT_TYPE),
+                        3,
+                        FIB_DESTINATION,
+                    )
                 });
                 compare(list, EQUAL, &ROUTE_LOCAL.to_ne_bytes())
             }
             Self::Established => match_conntrack(list, CT_STATE, STATE_ESTABLISHED_OR_RELATED),
             Self::Translated => match_conntrack(list, CT_STATUS, STATUS_DESTINATION_TRANSLATED),
             Self::DnatByPort(map) => {
-                let list = meta(list, META_L4PROTO, REGISTER);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
-                translate(list, map, NFPROTO_IPV4)
+                let list = load_meta(list, META_L4PROTO, REGISTER);
+                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
+                dnat_via_map(list, map, NFPROTO_IPV4)
             }
             Self::DnatByAddress(map) => {
-                let list = payload(list, NETWORK_HEADER, DESTINATION_OFFSET, 4, REGISTER);
-                let list = meta(list, META_L4PROTO, REG32_01);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_02);
-                translate(list, map, NFPROTO_IPV4)
+                let list = load_payload(list, NETWORK_HEADER, DESTINATION_OFFSET, 4, REGISTER);
+                let list = load_meta(list, META_L4PROTO, REG32_01);
+                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_02);
+                dnat_via_map(list, map, NFPROTO_IPV4)
             }
             Self::DnatByPort6(map) => {
-                let list = meta(list, META_L4PROTO, REGISTER);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
-                translate(list, map, NFPROTO_IPV6)
+                let list = load_meta(list, META_L4PROTO, REGISTER);
+                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
+                dnat_via_map(list, map, NFPROTO_IPV6)
             }
             Self::DnatByAddress6(map) => {
-                let list = payload(list, NETWORK_HEADER, DESTINATION_OFFSET6, IPV6_BYTES, REGISTER);
-                let list = meta(list, META_L4PROTO, REG32_04);
-                let list = payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
-                translate(list, map, NFPROTO_IPV6)
+                let list = load_payload(list, NETWORK_HEADER, DESTINATION_OFFSET6, IPV6_BYTES, REGISTER);
+                let list = load_meta(list, META_L4PROTO, REG32_04);
+                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
+                dnat_via_map(list, map, NFPROTO_IPV6)
             }
-            Self::Masquerade => expression(list, "masq", |masquerade| masquerade),
+            Self::Masquerade => append_expression(list, "masq", |masquerade| masquerade),
             Self::Accept => verdict(list, 1),
             Self::Drop => verdict(list, 0),
         }
     }
 }
 
-fn expression(list: Message, name: &str, fill: impl FnOnce(Message) -> Message) -> Message {
+fn append_expression(list: Message, name: &str, fill: impl FnOnce(Message) -> Message) -> Message {
     list.nested(EXPRESSION, |one| {
-        one.text(EXPRESSION_NAME, name).nested(EXPRESSION_DATA, fill)
+        one.string_attribute(EXPRESSION_NAME, name)
+            .nested(EXPRESSION_DATA, fill)
     })
 }
 
 /// Appends a `u32` attribute in network byte order. Register values, by contrast, are not converted.
-fn number(message: Message, kind: u16, value: u32) -> Message {
+fn append_u32(message: Message, kind: u16, value: u32) -> Message {
     message.attribute(kind, &value.to_be_bytes())
 }
 
-fn meta(list: Message, key: u32, register: u32) -> Message {
-    expression(list, "meta", |meta| number(number(meta, 2, key), 1, register))
+fn load_meta(list: Message, key: u32, register: u32) -> Message {
+    append_expression(list, "meta", |meta| append_u32(append_u32(meta, 2, key), 1, register))
 }
 
-fn payload(list: Message, base: u32, offset: u32, length: u32, register: u32) -> Message {
-    expression(list, "payload", |payload| {
-        number(
-            number(number(number(payload, 1, register), 2, base), 3, offset),
+fn load_payload(list: Message, base: u32, offset: u32, length: u32, register: u32) -> Message {
+    append_expression(list, "payload", |payload| {
+        append_u32(
+            append_u32(append_u32(append_u32(payload, 1, register), 2, base), 3, offset),
             4,
             length,
         )
@@ -282,22 +287,22 @@ fn payload(list: Message, base: u32, offset: u32, length: u32, register: u32) ->
 }
 
 fn compare(list: Message, operation: u32, value: &[u8]) -> Message {
-    expression(list, "cmp", |compare| {
-        number(number(compare, 1, REGISTER), 2, operation).nested(3, |data| data.attribute(DATA_VALUE, value))
+    append_expression(list, "cmp", |compare| {
+        append_u32(append_u32(compare, 1, REGISTER), 2, operation).nested(3, |data| data.attribute(DATA_VALUE, value))
     })
 }
 
-fn and(list: Message, register: u32, mask: &[u8]) -> Message {
+fn bitwise_and(list: Message, register: u32, mask: &[u8]) -> Message {
     let length = u32::try_from(mask.len()).unwrap_or_default();
-    expression(list, "bitwise", |bitwise| {
-        number(number(number(bitwise, 1, register), 2, register), 3, length)
+    append_expression(list, "bitwise", |bitwise| {
+        append_u32(append_u32(append_u32(bitwise, 1, register), 2, register), 3, length)
             .nested(4, |data| data.attribute(DATA_VALUE, mask))
             .nested(5, |data| data.attribute(DATA_VALUE, &vec![0; mask.len()]))
     })
 }
 
 /// An interface name, zero-padded as in a register.
-pub(super) fn interface(name: &str) -> [u8; NAME_BYTES] {
+pub(super) fn padded_interface_name(name: &str) -> [u8; NAME_BYTES] {
     let mut value = [0; NAME_BYTES];
     let length = name.len().min(NAME_BYTES - 1);
     value[..length].copy_from_slice(&name.as_bytes()[..length]);
@@ -305,46 +310,50 @@ pub(super) fn interface(name: &str) -> [u8; NAME_BYTES] {
 }
 
 fn compare_name(list: Message, key: u32, name: &str, test: Comparison) -> Message {
-    compare(meta(list, key, REGISTER), test.operation(), &interface(name))
+    compare(
+        load_meta(list, key, REGISTER),
+        test.operation(),
+        &padded_interface_name(name),
+    )
 }
 
-fn in_network(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Message {
-    let list = payload(list, NETWORK_HEADER, offset, 4, REGISTER);
-    compare(and(list, REGISTER, &mask.to_be_bytes()), EQUAL, &network)
+fn match_subnet(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Message {
+    let list = load_payload(list, NETWORK_HEADER, offset, 4, REGISTER);
+    compare(bitwise_and(list, REGISTER, &mask.to_be_bytes()), EQUAL, &network)
 }
 
 fn set_lookup(mut list: Message, fields: &[Field], set: Set, test: Comparison) -> Message {
     let mut register = REG32_00;
     for field in fields {
         list = field.load(list, register);
-        register += field.bytes() / 4;
+        register += field.size_bytes() / 4;
     }
-    expression(list, "lookup", |lookup| {
-        let lookup = number(lookup.text(1, &set.name()), 2, REGISTER);
-        number(lookup, 5, u32::from(test == Comparison::IsNot))
+    append_expression(list, "lookup", |lookup| {
+        let lookup = append_u32(lookup.string_attribute(1, &set.name()), 2, REGISTER);
+        append_u32(lookup, 5, u32::from(test == Comparison::IsNot))
     })
 }
 
 fn match_conntrack(list: Message, key: u32, bits: u32) -> Message {
-    let list = expression(list, "ct", |ct| number(number(ct, 2, key), 1, REGISTER));
-    compare(and(list, REGISTER, &bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
+    let list = append_expression(list, "ct", |ct| append_u32(append_u32(ct, 2, key), 1, REGISTER));
+    compare(bitwise_and(list, REGISTER, &bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
 }
 
-fn translate(list: Message, map: &str, family: u8) -> Message {
+fn dnat_via_map(list: Message, map: &str, family: u8) -> Message {
     let port = if family == NFPROTO_IPV6 { REG32_04 } else { REG32_01 };
-    let list = expression(list, "lookup", |lookup| {
-        number(number(lookup.text(1, map), 2, REGISTER), 3, REGISTER)
+    let list = append_expression(list, "lookup", |lookup| {
+        append_u32(append_u32(lookup.string_attribute(1, map), 2, REGISTER), 3, REGISTER)
     });
-    expression(list, "nat", |nat| {
-        let nat = number(number(nat, 1, NAT_DESTINATION), 2, u32::from(family));
-        number(number(nat, 3, REGISTER), 5, port)
+    append_expression(list, "nat", |nat| {
+        let nat = append_u32(append_u32(nat, 1, NAT_DESTINATION), 2, u32::from(family));
+        append_u32(append_u32(nat, 3, REGISTER), 5, port)
     })
 }
 
 fn verdict(list: Message, code: u32) -> Message {
-    expression(list, "immediate", |immediate| {
-        number(immediate, 1, 0).nested(2, |data| {
-            data.nested(DATA_VERDICT, |verdict| number(verdict, VERDICT_CODE, code))
+    append_expression(list, "immediate", |immediate| {
+        append_u32(immediate, 1, 0).nested(2, |data| {
+            data.nested(DATA_VERDICT, |verdict| append_u32(verdict, VERDICT_CODE, code))
         })
     })
 }

@@ -76,7 +76,7 @@ impl ForwardingGuards {
     }
 
     /// Loads the saved guard tables, for the IP families that still have forwarding on.
-    pub(crate) fn saved(run_dir: &Path) -> Self {
+    pub(crate) fn load_saved(run_dir: &Path) -> Self {
         let text = fs::read_to_string(run_dir.join(STATE_FILE)).unwrap_or_default();
         let mut lines = text.lines();
         let saved_id = lines.next().map(ToOwned::to_owned);
@@ -137,9 +137,9 @@ pub(super) fn enable(socket: &mut Socket, forwarding: &Forwarding) -> Result<(),
 
 fn create_guard(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
     let mut guard = Transaction::new(forwarding.guard);
-    guard.table();
+    guard.ensure_table();
     // A physical device has no link type, so it matches neither accept rule.
-    guard.chain(
+    guard.replace_chain(
         "forward",
         FORWARD,
         &[

@@ -87,21 +87,21 @@ impl PortForward {
         }
     }
 
-    pub(super) fn element(&self) -> Element {
+    pub(super) fn map_element(&self) -> Element {
         let mut key = Vec::with_capacity(6 * FIELD_ALIGN);
         if !self.host_address.is_unspecified() {
-            put(&mut key, self.host_address);
+            append_address(&mut key, self.host_address);
         }
         key.extend_from_slice(&[protocol_number(self.protocol), 0, 0, 0]);
         key.extend_from_slice(&padded_port(self.host_port));
         let mut data = Vec::with_capacity(5 * FIELD_ALIGN);
-        put(&mut data, self.address);
+        append_address(&mut data, self.address);
         data.extend_from_slice(&padded_port(self.port));
         Element { key, data }
     }
 
     /// Decodes an element of any port map; `None` if its format is unexpected.
-    pub(super) fn read(element: &Element) -> Option<Self> {
+    pub(super) fn from_map_element(element: &Element) -> Option<Self> {
         let (address, port) = split_port(&element.data)?;
         let (rest, host_port) = split_port(&element.key)?;
         let (host_address, protocol) = rest.split_last_chunk::<FIELD_ALIGN>()?;
@@ -126,7 +126,7 @@ impl PortForward {
     }
 }
 
-fn put(bytes: &mut Vec<u8>, address: IpAddr) {
+fn append_address(bytes: &mut Vec<u8>, address: IpAddr) {
     match address {
         IpAddr::V4(address) => bytes.extend_from_slice(&address.octets()),
         IpAddr::V6(address) => bytes.extend_from_slice(&address.octets()),
@@ -176,16 +176,16 @@ mod tests {
                     address: address.parse().unwrap(),
                     port: 80,
                 };
-                let element = published.element();
+                let element = published.map_element();
                 assert_eq!(published.map().name, map.name);
                 assert_eq!(element.key.len(), usize::try_from(map.key_bytes).unwrap());
                 assert_eq!(element.data.len(), usize::try_from(map.data_bytes).unwrap());
-                assert_eq!(PortForward::read(&element), Some(published));
+                assert_eq!(PortForward::from_map_element(&element), Some(published));
                 let cut = Element {
                     key: element.key[1..].to_vec(),
                     data: element.data.clone(),
                 };
-                assert_eq!(PortForward::read(&cut), None);
+                assert_eq!(PortForward::from_map_element(&cut), None);
             }
         }
     }

@@ -40,12 +40,12 @@ pub(crate) fn redirect_services(ports: &[PortForward]) -> Result<(), NetworkErro
 fn replace_redirects(table: &str, ports: &[PortForward], doing: &'static str) -> Result<(), NetworkError> {
     let mut socket = open()?;
     let mut transaction = Transaction::new(table);
-    transaction.table();
+    transaction.ensure_table();
     transaction.delete_table();
-    transaction.table();
-    transaction.map(&ADDRESS_MAP);
-    transaction.chain("outgoing", OUTPUT, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
-    let elements: Vec<_> = ports.iter().map(PortForward::element).collect();
+    transaction.ensure_table();
+    transaction.ensure_map(&ADDRESS_MAP);
+    transaction.replace_chain("outgoing", OUTPUT, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
+    let elements: Vec<_> = ports.iter().map(PortForward::map_element).collect();
     transaction.add(&ADDRESS_MAP, &elements);
     transaction.commit(&mut socket).map_err(NetworkError::kernel(doing))
 }

@@ -34,7 +34,7 @@ pub(super) fn chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules)
     let prefixes = sets::prefixes(networks);
     let translation = dnat_rules(has_ipv6(networks));
     let mut chains = [
-        ("raw", RAW, vec![only_from_loopback()]),
+        ("raw", RAW, vec![protect_loopback_rule()]),
         ("incoming", PREROUTING, translation.clone()),
         ("outgoing", OUTPUT, translation),
         ("leaving", POSTROUTING, Vec::new()),
@@ -52,7 +52,7 @@ pub(super) fn has_ipv6(networks: &[NetworkConfig]) -> bool {
     networks.iter().any(|network| network.ipv6.is_some())
 }
 
-fn family(prefix: Prefix) -> Expression {
+fn match_ip_family(prefix: Prefix) -> Expression {
     match prefix {
         Prefix::V4(_) => Ipv4,
         Prefix::V6(_) => Ipv6,
@@ -61,7 +61,7 @@ fn family(prefix: Prefix) -> Expression {
 
 /// Drops non-loopback traffic to 127.0.0.0/8. With `route_localnet` on the bridges, it could otherwise reach
 /// the host's loopback services.
-fn only_from_loopback() -> Vec<Expression> {
+fn protect_loopback_rule() -> Vec<Expression> {
     vec![
         Ipv4,
         InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
@@ -81,7 +81,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
     ]];
     for &prefix in prefixes {
         let mut rule = vec![
-            family(prefix),
+            match_ip_family(prefix),
             InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
             In(vec![Destination(prefix)], Set::Hidden(prefix)),
             NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
@@ -127,7 +127,7 @@ fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
     ]];
     for &prefix in prefixes {
         rules.push(vec![
-            family(prefix),
+            match_ip_family(prefix),
             In(vec![Source(prefix)], Set::Masqueraded(prefix)),
             NotIn(vec![Source(prefix), Field::Out], Set::OnBridge(prefix)),
             Masquerade,
@@ -135,7 +135,7 @@ fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
         // Match by address, because a bridged packet does not always have the bridge as both input and output
         // interface.
         rules.push(vec![
-            family(prefix),
+            match_ip_family(prefix),
             Translated,
             In(vec![Source(prefix), Destination(prefix)], Set::SameSubnet(prefix)),
             Masquerade,

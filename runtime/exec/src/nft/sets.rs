@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::NetworkConfig;
-use super::expression::{Field, Prefix, interface};
+use super::expression::{Field, Prefix, padded_interface_name};
 
 /// An nftables set. Subnet sets are per prefix length: a packet's address is masked to that length and then looked up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ impl Set {
     }
 
     /// The fields that define the set's key type.
-    pub(super) fn key(self) -> Vec<Field> {
+    pub(super) fn key_fields(self) -> Vec<Field> {
         match self {
             Self::Bridges | Self::Internal | Self::Open => vec![Field::In],
             Self::SameBridge => vec![Field::In, Field::Out],
@@ -63,7 +63,7 @@ impl Set {
 }
 
 /// A network's gateway addresses and prefix lengths.
-fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> {
+fn gateway_addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> {
     let four = (network.bridge.address.into(), Prefix::V4(network.bridge.prefix_len));
     let six = network
         .ipv6
@@ -73,7 +73,11 @@ fn addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, Prefix)> 
 
 /// The distinct prefix lengths of the networks' subnets.
 pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
-    networks.iter().flat_map(addresses).map(|(_, prefix)| prefix).collect()
+    networks
+        .iter()
+        .flat_map(gateway_addresses)
+        .map(|(_, prefix)| prefix)
+        .collect()
 }
 
 /// The keys of every set that these networks' rules use. Some sets may be empty.
@@ -83,12 +87,12 @@ pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec
         sets.entry(set).or_default().extend(belongs.then(|| parts.concat()));
     };
     for network in networks {
-        let (bridge, internal) = (interface(&network.bridge.name), network.internal);
+        let (bridge, internal) = (padded_interface_name(&network.bridge.name), network.internal);
         add(Set::Bridges, &[&bridge], true);
         add(Set::Internal, &[&bridge], internal);
         add(Set::Open, &[&bridge], !internal);
         add(Set::SameBridge, &[&bridge, &bridge], true);
-        for (address, prefix) in addresses(network) {
+        for (address, prefix) in gateway_addresses(network) {
             let subnet = prefix.network_address(address);
             // Without masquerading, replies are addressed directly to containers, so filtering is left to the
             // forward chain.

@@ -4,7 +4,7 @@ use std::io;
 
 use super::expression::{Expression, Field};
 use super::sets::Set;
-use crate::netlink::{Family, Message, NetworkError, Socket, attribute, text};
+use crate::netlink::{Family, Message, NetworkError, Socket, attribute, read_string};
 
 const SUBSYSTEM: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
@@ -87,10 +87,10 @@ impl Transaction {
     }
 
     /// Creates the table with Berth's marker if it does not exist.
-    pub(super) fn table(&mut self) {
+    pub(super) fn ensure_table(&mut self) {
         let message = Message::new(NEW_TABLE, NLM_F_CREATE)
-            .fixed(&[INET, 0, 0, 0])
-            .text(TABLE_NAME, &self.table)
+            .fixed_header(&[INET, 0, 0, 0])
+            .string_attribute(TABLE_NAME, &self.table)
             .attribute(2, &0_u32.to_be_bytes())
             .attribute(TABLE_USERDATA, OWNER_MARKER);
         self.messages.push(message);
@@ -110,7 +110,7 @@ impl Transaction {
     }
 
     /// Creates the map if it does not exist.
-    pub(super) fn map(&mut self, map: &Map) {
+    pub(super) fn ensure_map(&mut self, map: &Map) {
         /// The `NFT_SET_MAP` flag.
         const MAP: u32 = 8;
         let numbers = [
@@ -121,7 +121,7 @@ impl Transaction {
             (7, map.data_bytes),
             (10, map.id),
         ];
-        let mut message = self.message(NEW_SET, NLM_F_CREATE).text(2, map.name);
+        let mut message = self.message(NEW_SET, NLM_F_CREATE).string_attribute(2, map.name);
         for (kind, value) in numbers {
             message = message.attribute(kind, &value.to_be_bytes());
         }
@@ -129,18 +129,21 @@ impl Transaction {
     }
 
     /// Creates the set, or flushes it if it exists.
-    pub(super) fn empty_set(&mut self, set: Set) {
+    pub(super) fn create_or_flush_set(&mut self, set: Set) {
         /// User data (type 0, length, value) that marks the keys as host byte order for `nft`.
         const HOST_ORDER: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
         /// Set IDs start above the map IDs.
-        const FIRST_ID: u32 = 100;
-        let (name, key) = (set.name(), set.key());
+        const FIRST_SET_ID: u32 = 100;
+        let (name, key) = (set.name(), set.key_fields());
         let numbers = [
-            (4, key.iter().fold(0, |kinds, field| kinds << 6 | field.kind())),
-            (5, key.iter().map(|field| field.bytes()).sum()),
-            (10, FIRST_ID + u32::try_from(self.messages.len()).unwrap_or_default()),
+            (4, key.iter().fold(0, |kinds, field| kinds << 6 | field.nft_type_id())),
+            (5, key.iter().map(|field| field.size_bytes()).sum()),
+            (
+                10,
+                FIRST_SET_ID + u32::try_from(self.messages.len()).unwrap_or_default(),
+            ),
         ];
-        let mut message = self.message(NEW_SET, NLM_F_CREATE).text(2, &name);
+        let mut message = self.message(NEW_SET, NLM_F_CREATE).string_attribute(2, &name);
         for (kind, value) in numbers {
             message = message.attribute(kind, &value.to_be_bytes());
         }
@@ -148,23 +151,24 @@ impl Transaction {
             message = message.attribute(13, &HOST_ORDER.concat());
         }
         self.messages.push(message);
-        self.messages.push(self.message(DELETE_ELEMENTS, 0).text(2, &name));
+        self.messages
+            .push(self.message(DELETE_ELEMENTS, 0).string_attribute(2, &name));
     }
 
     /// Adds keys to a set, ignoring those already present.
     pub(super) fn add_keys(&mut self, set: Set, keys: impl IntoIterator<Item = Vec<u8>>) {
         let keys: Vec<Vec<u8>> = keys.into_iter().collect();
-        self.elements(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
+        self.push_element_messages(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
             one.nested(ELEMENT_KEY, |part| part.attribute(VALUE, key))
         });
     }
 
     /// Creates the chain if needed and replaces its rules.
-    pub(super) fn chain(&mut self, name: &str, hook: Hook, rules: &[Vec<Expression>]) {
+    pub(super) fn replace_chain(&mut self, name: &str, hook: Hook, rules: &[Vec<Expression>]) {
         let chain = self
             .message(NEW_CHAIN, NLM_F_CREATE)
-            .text(3, name)
-            .text(7, hook.kind)
+            .string_attribute(3, name)
+            .string_attribute(7, hook.kind)
             .attribute(5, &1_u32.to_be_bytes())
             .nested(4, |attributes| {
                 attributes
@@ -172,14 +176,15 @@ impl Transaction {
                     .attribute(2, &hook.priority.to_be_bytes())
             });
         self.messages.push(chain);
-        self.messages.push(self.message(DELETE_RULE, 0).text(2, name));
-        rules.iter().for_each(|rule| self.rule(name, rule));
+        self.messages
+            .push(self.message(DELETE_RULE, 0).string_attribute(2, name));
+        rules.iter().for_each(|rule| self.append_rule(name, rule));
     }
 
-    fn rule(&mut self, chain: &str, rule: &[Expression]) {
+    fn append_rule(&mut self, chain: &str, rule: &[Expression]) {
         let message = self
             .message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND)
-            .text(2, chain)
+            .string_attribute(2, chain)
             .nested(4, |list| {
                 rule.iter().fold(list, |list, expression| expression.encode(list))
             });
@@ -188,7 +193,7 @@ impl Transaction {
 
     /// Adds map elements. Fails if a key exists with a different value.
     pub(super) fn add(&mut self, map: &Map, elements: &[Element]) {
-        self.elements(NEW_ELEMENTS, NLM_F_CREATE, map.name, elements, |one, element| {
+        self.push_element_messages(NEW_ELEMENTS, NLM_F_CREATE, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
                 .nested(ELEMENT_DATA, |data| data.attribute(VALUE, &element.data))
         });
@@ -196,20 +201,30 @@ impl Transaction {
 
     /// Removes map elements, which must exist.
     pub(super) fn remove(&mut self, map: &Map, elements: &[Element]) {
-        self.elements(DELETE_ELEMENTS, 0, map.name, elements, |one, element| {
+        self.push_element_messages(DELETE_ELEMENTS, 0, map.name, elements, |one, element| {
             one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
         });
     }
 
-    fn elements<E>(&mut self, kind: u16, flags: u16, set: &str, elements: &[E], put: impl Fn(Message, &E) -> Message) {
+    fn push_element_messages<E>(
+        &mut self,
+        kind: u16,
+        flags: u16,
+        set: &str,
+        elements: &[E],
+        put: impl Fn(Message, &E) -> Message,
+    ) {
         /// An element list must fit in a 64 KiB attribute; each element takes about 60 bytes.
-        const LIST_LIMIT: usize = 256;
-        for batch in elements.chunks(LIST_LIMIT) {
-            let message = self.message(kind, flags).text(2, set).nested(ELEMENTS, |list| {
-                batch
-                    .iter()
-                    .fold(list, |list, element| list.nested(ELEMENT, |one| put(one, element)))
-            });
+        const MAX_ELEMENTS_PER_MESSAGE: usize = 256;
+        for batch in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
+            let message = self
+                .message(kind, flags)
+                .string_attribute(2, set)
+                .nested(ELEMENTS, |list| {
+                    batch
+                        .iter()
+                        .fold(list, |list, element| list.nested(ELEMENT, |one| put(one, element)))
+                });
             self.messages.push(message);
         }
     }
@@ -223,13 +238,15 @@ impl Transaction {
         if self.messages.is_empty() {
             return Ok(());
         }
-        let frame = |kind| Message::new(kind, 0).fixed(&[0, 0, 0, 10]);
+        let frame = |kind| Message::new(kind, 0).fixed_header(&[0, 0, 0, 10]);
         socket.batch(frame(BATCH_BEGIN), self.messages, frame(BATCH_END))
     }
 }
 
 fn message(kind: u16, flags: u16, table: &str) -> Message {
-    Message::new(kind, flags).fixed(&[INET, 0, 0, 0]).text(1, table)
+    Message::new(kind, flags)
+        .fixed_header(&[INET, 0, 0, 0])
+        .string_attribute(1, table)
 }
 
 /// Opens a socket for nftables.
@@ -249,7 +266,7 @@ pub(super) enum TableOwner {
 }
 
 /// Looks a table up.
-pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> {
+pub(super) fn table_owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> {
     let replies = match socket.get(message(GET_TABLE, 0, table)) {
         Ok(replies) => replies,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(TableOwner::Missing),
@@ -257,19 +274,24 @@ pub(super) fn owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> 
     };
     let ours = replies
         .iter()
-        .any(|reply| marked_name(&reply.payload).is_some_and(|name| name == table));
+        .any(|reply| berth_table_name(&reply.payload).is_some_and(|name| name == table));
     Ok(if ours { TableOwner::Ours } else { TableOwner::Foreign })
 }
 
 /// The names of all tables with Berth's marker.
 pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
-    let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed(&[INET, 0, 0, 0]))?;
-    Ok(replies.iter().filter_map(|reply| marked_name(&reply.payload)).collect())
+    let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed_header(&[INET, 0, 0, 0]))?;
+    Ok(replies
+        .iter()
+        .filter_map(|reply| berth_table_name(&reply.payload))
+        .collect())
 }
 
 /// Whether the iptables `filter` table exists for this address family.
-pub(super) fn has_filter(socket: &mut Socket, family: u8) -> io::Result<bool> {
-    let table = Message::new(GET_TABLE, 0).fixed(&[family, 0, 0, 0]).text(1, "filter");
+pub(super) fn has_iptables_filter_table(socket: &mut Socket, family: u8) -> io::Result<bool> {
+    let table = Message::new(GET_TABLE, 0)
+        .fixed_header(&[family, 0, 0, 0])
+        .string_attribute(1, "filter");
     match socket.get(table) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -299,21 +321,21 @@ pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize>
 
 /// The ruleset generation ID, which changes with every nftables update by any program.
 pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
-    let replies = socket.get(Message::new(GET_GENERATION, 0).fixed(&[0; 4]))?;
+    let replies = socket.get(Message::new(GET_GENERATION, 0).fixed_header(&[0; 4]))?;
     let number = replies.first().and_then(|reply| attribute(reply.payload.get(4..)?, 1));
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
 /// The table's name, if it has Berth's marker.
-fn marked_name(payload: &[u8]) -> Option<String> {
+fn berth_table_name(payload: &[u8]) -> Option<String> {
     let parts = payload.get(4..)?;
     (attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;
-    attribute(parts, TABLE_NAME).map(text)
+    attribute(parts, TABLE_NAME).map(read_string)
 }
 
 /// The elements of a set or a map.
-pub(super) fn elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
-    let replies = socket.dump(|| message(GET_ELEMENTS, 0, table).text(2, set))?;
+pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
+    let replies = socket.dump(|| message(GET_ELEMENTS, 0, table).string_attribute(2, set))?;
     let mut found = Vec::new();
     for reply in &replies {
         let list = reply.payload.get(4..).and_then(|parts| attribute(parts, ELEMENTS));

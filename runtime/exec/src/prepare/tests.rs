@@ -45,7 +45,7 @@ fn inputs(plan: &Plan) -> PlanInputs {
     }
 }
 
-fn prepared(plan: &Plan) -> Result<usize, String> {
+fn prepared_step_count(plan: &Plan) -> Result<usize, String> {
     match prepare(plan, inputs(plan)) {
         Ok(prepared) => Ok(prepared.steps.len()),
         Err(PrepareError::Plan(reason)) => Err(reason.to_owned()),
@@ -56,21 +56,21 @@ fn prepared(plan: &Plan) -> Result<usize, String> {
 
 #[test]
 fn plan_order_version_and_length_are_validated() {
-    assert_eq!(prepared(&plan_with(StageStep::NoNewPrivileges)), Ok(5));
+    assert_eq!(prepared_step_count(&plan_with(StageStep::NoNewPrivileges)), Ok(5));
     let mut late = plan_with(StageStep::NoNewPrivileges);
     late.stage.swap(0, 1);
-    prepared(&late).unwrap_err();
+    prepared_step_count(&late).unwrap_err();
     let mut no_end = plan_with(StageStep::NoNewPrivileges);
     no_end.stage.pop();
-    prepared(&no_end).unwrap_err();
-    prepared(&plan(vec![])).unwrap_err();
+    prepared_step_count(&no_end).unwrap_err();
+    prepared_step_count(&plan(vec![])).unwrap_err();
     let mut newer = plan_with(StageStep::NoNewPrivileges);
     newer.version += 1;
-    prepared(&newer).unwrap_err();
+    prepared_step_count(&newer).unwrap_err();
     let mut long = plan_with(StageStep::NoNewPrivileges);
     let steps = std::iter::repeat_n(StageStep::NoNewPrivileges, MAX_STEPS);
     long.stage.splice(3..3, steps);
-    prepared(&long).unwrap_err();
+    prepared_step_count(&long).unwrap_err();
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn invalid_step_is_reported_by_index() {
         credentials(u32::MAX, 0),
         credentials(0, u32::MAX),
     ] {
-        let error = prepared(&plan_with(step.clone())).unwrap_err();
+        let error = prepared_step_count(&plan_with(step.clone())).unwrap_err();
         assert!(
             error.starts_with("3: the ") || error.starts_with("3: a ") || error.starts_with("3: no "),
             "{step:?}: {error}"
@@ -132,7 +132,7 @@ fn fork_into_shared_pid_namespace_must_come_last() {
         let end = plan.stage.len() - 1;
         let shown = format!("{other:?} {steps:?}");
         plan.stage.splice(end..end, steps);
-        assert_eq!(prepared(&plan).is_ok(), is_valid, "{shown}");
+        assert_eq!(prepared_step_count(&plan).is_ok(), is_valid, "{shown}");
     }
 }
 
@@ -152,7 +152,7 @@ fn lsm_values_must_be_single_lines() {
         ("a\0", false),
     ] {
         for step in [profile(value), label(value)] {
-            assert_eq!(prepared(&plan_with(step)).is_ok(), is_valid, "{value:?}");
+            assert_eq!(prepared_step_count(&plan_with(step)).is_ok(), is_valid, "{value:?}");
         }
     }
 }
@@ -209,7 +209,7 @@ fn missing_file_is_attributed_to_its_step() {
         tasks: "/nowhere/tasks".into(),
     };
     assert_eq!(
-        prepared(&plan_with(tasks)),
+        prepared_step_count(&plan_with(tasks)),
         Err("3: Os { code: 2, kind: NotFound, message: \"No such file or directory\" }".to_owned())
     );
 }
@@ -234,7 +234,7 @@ fn exec_plan_cannot_modify_container() {
         vec![enter(), umask(), bounding(), fork(), exec()],
         vec![enter(), umask(), fork(), bounding(), exec()],
     ] {
-        assert_eq!(prepared(&plan(stage)), Ok(5));
+        assert_eq!(prepared_step_count(&plan(stage)), Ok(5));
     }
     for stage in [
         vec![enter(), umask(), fork()],
@@ -260,6 +260,6 @@ fn exec_plan_cannot_modify_container() {
             exec(),
         ],
     ] {
-        prepared(&plan(stage)).unwrap_err();
+        prepared_step_count(&plan(stage)).unwrap_err();
     }
 }

@@ -67,7 +67,7 @@ fn messages_round_trip() {
             pid: i32::MAX,
             at: u64::MAX,
         },
-        Response::Failed(StartFailure::plan("\u{1}ä".repeat(5000))),
+        Response::Failed(StartFailure::invalid_plan("\u{1}ä".repeat(5000))),
         Response::Failed(StartFailure::Malformed {
             step: 3,
             reason: "why".to_owned(),
@@ -108,7 +108,7 @@ fn decodes_stage_messages() {
     let failed = StageMessage::Failed { step: 7, errno: 13 };
     assert_eq!(decode_stage_message(&encode_fault(7, 13)), Some(failed));
     assert_eq!(
-        decode_stage_message(&encode_entered(-2)),
+        decode_stage_message(&encode_forked_pid(-2)),
         Some(StageMessage::Entered(-2))
     );
     assert_eq!(decode_stage_message(&READY), Some(StageMessage::Ready));

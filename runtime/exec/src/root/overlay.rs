@@ -41,7 +41,7 @@ fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) ->
     });
     let lower = lower.collect::<Result<Vec<_>, _>>()?;
     let (upper, work) = (open(&layers.upper)?, open(&layers.work)?);
-    let options = options(layers, &lower, &upper, &work);
+    let options = format_mount_options(layers, &lower, &upper, &work);
     if options.len() >= MAX_OPTIONS_BYTES {
         return Err(Errno::TOOBIG);
     }
@@ -65,7 +65,7 @@ fn open(layer: &Path) -> Result<OwnedFd, Errno> {
     rustix::fs::open(layer, flags, Mode::empty())
 }
 
-fn options(layers: &RootLayers, lower: &[OwnedFd], upper: &OwnedFd, work: &OwnedFd) -> String {
+fn format_mount_options(layers: &RootLayers, lower: &[OwnedFd], upper: &OwnedFd, work: &OwnedFd) -> String {
     let names: Vec<String> = lower.iter().map(|layer| layer.as_raw_fd().to_string()).collect();
     let mut text = format!(
         "lowerdir={},upperdir={},workdir={}",
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(root.account_files().unwrap().passwd, "layer 0");
         for number in 0..LAYERS {
             let name = PathBuf::from(format!("/only{number}"));
-            assert!(root.directory(&name).unwrap().is_some(), "{}", name.display());
+            assert!(root.open_directory(&name).unwrap().is_some(), "{}", name.display());
         }
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         assert!(!mounts.contains(&*dir.path().to_string_lossy()), "{mounts}");

@@ -13,7 +13,7 @@ use std::ptr;
 use rustix::io::Errno;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::{Namespaces, STAGE_FAILED, check, exit_now, last_error};
+use super::{Namespaces, STAGE_FAILED, check_syscall_result, exit_now, last_error};
 
 /// `CLONE_INTO_CGROUP`, which the libc crate truncates to 32 bits.
 const INTO_CGROUP: u64 = 1 << 33;
@@ -40,7 +40,7 @@ impl ChildStack {
         }
         let stack = Self(mapped);
         // SAFETY: the range is part of the new mapping, which has no references yet.
-        check(unsafe { libc::mprotect(mapped, GUARD_BYTES, libc::PROT_NONE) }.into())?;
+        check_syscall_result(unsafe { libc::mprotect(mapped, GUARD_BYTES, libc::PROT_NONE) }.into())?;
         Ok(stack)
     }
 }
@@ -83,7 +83,7 @@ impl Fork<'_> {
         // SAFETY: the intermediate process has its own stack, and this thread is suspended until it exits, so
         // they never access memory concurrently.
         let pid = unsafe { libc::clone(intermediate_main, top, flags, ptr::from_mut(&mut request).cast()) };
-        check(pid.into())?;
+        check_syscall_result(pid.into())?;
         let pid = Pid::from_raw(pid).ok_or(Errno::INVAL)?;
         // Cannot fail, since only we reap this child.
         let _ = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED));
@@ -91,13 +91,13 @@ impl Fork<'_> {
     }
 
     /// Runs in the intermediate process. Never returns in the child.
-    fn as_sibling(&self) -> Result<Pid, Errno> {
+    fn clone_as_sibling(&self) -> Result<Pid, Errno> {
         let cgroup = self.cgroup.map(|cgroup| cgroup.as_raw_fd());
         let first_other = self.last_descriptor.max(cgroup.unwrap_or(0)).cast_unsigned() + 1;
         let unshare = libc::CLOSE_RANGE_UNSHARE;
         // SAFETY: no pointers are passed. The kernel creates a new descriptor table without this range and
         // leaves the caller's intact.
-        check(unsafe { libc::syscall(libc::SYS_close_range, first_other, c_uint::MAX, unshare) })?;
+        check_syscall_result(unsafe { libc::syscall(libc::SYS_close_range, first_other, c_uint::MAX, unshare) })?;
         // SAFETY: all fields are integers, for which zero is valid.
         let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
         arguments.flags = self.namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
@@ -107,7 +107,7 @@ impl Fork<'_> {
         }
         let size = size_of_val(&arguments);
         // SAFETY: the arguments live until the call returns, and without CLONE_VM the child has its own copy of this stack.
-        let pid = check(unsafe { libc::syscall(libc::SYS_clone3, ptr::from_ref(&arguments), size) })?;
+        let pid = check_syscall_result(unsafe { libc::syscall(libc::SYS_clone3, ptr::from_ref(&arguments), size) })?;
         if pid == 0 {
             (self.child)();
             exit_now(STAGE_FAILED);
@@ -121,6 +121,6 @@ impl Fork<'_> {
 extern "C" fn intermediate_main(request: *mut c_void) -> c_int {
     // SAFETY: `Fork::run` passes a valid request and is suspended meanwhile.
     let request = unsafe { &mut *request.cast::<ForkRequest<'_>>() };
-    request.outcome = request.fork.as_sibling();
+    request.outcome = request.fork.clone_as_sibling();
     0
 }

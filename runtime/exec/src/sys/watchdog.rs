@@ -10,7 +10,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::{check, close_from, dup_to, exit_now, signal_process, static_fd};
+use super::{check_syscall_result, close_from, dup_to, exit_now, signal_process, static_fd};
 
 /// The write end of the watchdog's pipe. When it closes, the container is killed.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Watchdog {
 fn fork() -> Result<Option<Pid>, Errno> {
     // SAFETY: the caller has one thread, and the child only makes system calls.
     let pid = unsafe { libc::fork() };
-    check(pid.into()).map(|_| Pid::from_raw(pid))
+    check_syscall_result(pid.into()).map(|_| Pid::from_raw(pid))
 }
 
 fn watch(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>) -> Result<(), Errno> {

@@ -21,7 +21,7 @@ type Case = fn(&LaunchFixture);
 
 pub(crate) const ALL: [(&str, Case); 32] = [
     ("output_reaches_the_log", output_reaches_the_log),
-    ("exits", exits),
+    ("exits", exit_codes_and_signals_are_reported),
     ("container_has_own_namespaces", container_has_own_namespaces),
     ("kernel_paths_are_masked", kernel_paths_are_masked),
     ("no_host_fds_are_inherited", no_host_fds_are_inherited),
@@ -42,12 +42,12 @@ pub(crate) const ALL: [(&str, Case); 32] = [
         "failed_step_is_reported_and_rolled_back",
         failed_step_is_reported_and_rolled_back,
     ),
-    ("input_once", input_once),
+    ("input_once", stdin_once_closes_with_first_client),
     ("input_stays_open", input_stays_open),
     ("a_slow_reader_holds_up_only_its_container", slow_reader),
     ("a_reader_that_pauses_loses_nothing", reader_that_pauses),
-    ("attached_before_the_start", attached_before),
-    ("the_keeper_outlives_the_daemon", keeper_outlives),
+    ("attached_before_the_start", attach_before_start),
+    ("the_keeper_outlives_the_daemon", keeper_outlives_daemon),
     ("a_keeper_that_dies_is_replaced", keeper_dies),
     ("bridge", bridge),
     ("published_port", published_port),
@@ -57,8 +57,8 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ),
     ("deleted_network_is_restored", recovery::deleted_network_is_restored),
     (
-        "a_stage_waits_for_its_interface",
-        start_scaling::a_stage_waits_for_its_interface,
+        "container_setup_waits_for_network_interface",
+        start_scaling::container_setup_waits_for_network_interface,
     ),
     (
         "no_command_runs_without_its_network",
@@ -100,17 +100,19 @@ fn output_reaches_the_log(world: &LaunchFixture) {
     );
 }
 
-fn exits(world: &LaunchFixture) {
+fn exit_codes_and_signals_are_reported(world: &LaunchFixture) {
     assert_eq!(world.run("seven", &["sh", "-c", "exit 7"]).0.code, 7);
     let plan = world.plan("sleeper", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     assert!(started.pid > 1);
     // PID 1 ignores signals for which it has no handler.
-    world.with(|launcher| launcher.signal("sleeper", 15)).unwrap();
-    world.with(|launcher| launcher.signal("sleeper", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("sleeper", 15)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("sleeper", 9)).unwrap();
     let exit = world.exit_of("sleeper");
     assert_eq!((exit.code, exit.signal), (137, Some(9)));
-    let error = world.with(|launcher| launcher.signal("sleeper", 9)).unwrap_err();
+    let error = world
+        .with_launcher(|launcher| launcher.signal("sleeper", 9))
+        .unwrap_err();
     assert!(matches!(error, ExecError::NotRunning { .. }), "{error}");
     world.finish(&plan);
 }
@@ -246,7 +248,7 @@ fn system_call_filter(world: &LaunchFixture) {
 }
 
 /// The cgroup v2 mount point, on a unified or hybrid host.
-fn unified() -> Option<std::path::PathBuf> {
+fn cgroup2_mount_point() -> Option<std::path::PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let line = mounts.lines().find(|line| line.contains(" - cgroup2 "))?;
     line.split(' ').nth(4).map(Into::into)
@@ -254,7 +256,7 @@ fn unified() -> Option<std::path::PathBuf> {
 
 /// Covers `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
 fn cgroup_v2(world: &LaunchFixture) {
-    let Some(unified) = unified() else {
+    let Some(unified) = cgroup2_mount_point() else {
         println!("skipped: cgroup_v2 needs cgroup2 to be mounted");
         return;
     };
@@ -308,7 +310,7 @@ fn cgroup_v2(world: &LaunchFixture) {
     assert!(!log.contains("/dev/null"), "{log}");
     let list = fs::read_to_string(own.join("cgroup.procs")).unwrap();
     assert!(list.lines().count() > 0, "the process started in the cgroup");
-    world.with(|launcher| launcher.cleanup(&plan)).unwrap();
+    world.with_launcher(|launcher| launcher.cleanup(&plan)).unwrap();
     assert!(!own.exists());
     assert_eq!(world.exit_of("two").code, 137);
     world.finish(&plan);
@@ -379,7 +381,7 @@ fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
     });
     assert_eq!(seen.join().unwrap(), "77\n");
     assert_eq!(fs::read_to_string(&file).unwrap(), "hidden");
-    world.with(|launcher| launcher.signal("settings", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("settings", 9)).unwrap();
     world.exit_of("settings");
     world.finish(&plan);
 }
@@ -492,7 +494,7 @@ fn with_input(world: &LaunchFixture, id: &str, stdin: Stdin, command: &[&str]) -
 }
 
 /// Reads one frame: its stream and content.
-fn frame(socket: &mut impl Read) -> Option<(u8, String)> {
+fn read_frame(socket: &mut impl Read) -> Option<(u8, String)> {
     let mut header = [0; 8];
     socket.read_exact(&mut header).ok()?;
     let [stream, 0, 0, 0, length @ ..] = header else {
@@ -503,14 +505,14 @@ fn frame(socket: &mut impl Read) -> Option<(u8, String)> {
     Some((stream, String::from_utf8(content).unwrap()))
 }
 
-fn input_once(world: &LaunchFixture) {
+fn stdin_once_closes_with_first_client(world: &LaunchFixture) {
     let plan = with_input(world, "once", Stdin::Once, &["cat"]);
     world.start(&plan).unwrap();
     let mut client = world.attach("once", true);
     client.write_all(b"hello\n").unwrap();
-    assert_eq!(frame(&mut client), Some((1, "hello\n".to_owned())));
+    assert_eq!(read_frame(&mut client), Some((1, "hello\n".to_owned())));
     client.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(frame(&mut client), None);
+    assert_eq!(read_frame(&mut client), None);
     assert_eq!(world.exit_of("once").code, 0);
     world.finish(&plan);
     // Much more than pipe and socket hold, in both directions at once.
@@ -524,7 +526,7 @@ fn input_once(world: &LaunchFixture) {
         writer.shutdown(Shutdown::Write).unwrap();
     });
     let mut got = 0;
-    while let Some((_, content)) = frame(&mut client) {
+    while let Some((_, content)) = read_frame(&mut client) {
         got += content.len();
     }
     feeder.join().unwrap();
@@ -538,15 +540,15 @@ fn input_stays_open(world: &LaunchFixture) {
     world.start(&plan).unwrap();
     let mut first = world.attach("open", true);
     first.write_all(b"a\n").unwrap();
-    assert_eq!(frame(&mut first), Some((1, "a\n".to_owned())));
+    assert_eq!(read_frame(&mut first), Some((1, "a\n".to_owned())));
     drop(first);
     let mut second = world.attach("open", true);
     // Wait past the half-close grace period, to show that the disconnect did not close stdin.
     thread::sleep(Duration::from_millis(300));
     second.write_all(b"b\n").unwrap();
-    assert_eq!(frame(&mut second), Some((1, "b\n".to_owned())));
+    assert_eq!(read_frame(&mut second), Some((1, "b\n".to_owned())));
     second.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(frame(&mut second), None);
+    assert_eq!(read_frame(&mut second), None);
     assert_eq!(world.exit_of("open").code, 0);
     world.finish(&plan);
 }
@@ -559,7 +561,7 @@ fn slow_reader(world: &LaunchFixture) {
     // The flooding container is blocked by its reader; other containers are not.
     assert_eq!(world.run("other", &["echo", "quick"]).1, "quick\n");
     let mut got = 0;
-    while let Some((_, content)) = frame(&mut client) {
+    while let Some((_, content)) = read_frame(&mut client) {
         got += content.len();
     }
     assert!(got > 1_000_000, "{got}");
@@ -571,7 +573,7 @@ fn slow_reader(world: &LaunchFixture) {
 /// Number of lines that the noisy script prints.
 const NOISE_LINES: usize = 40_000;
 
-fn noise(then: &str) -> String {
+fn noisy_script(then: &str) -> String {
     format!("i=0; while [ $i -lt {NOISE_LINES} ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done; {then}")
 }
 
@@ -589,52 +591,56 @@ fn wait_until_blocked(world: &LaunchFixture, id: &str) -> usize {
 }
 
 fn reader_that_pauses(world: &LaunchFixture) {
-    let plan = world.plan("held", &["sh", "-c", &noise("exec sleep 1000")]);
+    let plan = world.plan("held", &["sh", "-c", &noisy_script("exec sleep 1000")]);
     world.start(&plan).unwrap();
     let client = world.attach("held", false);
     wait_until_blocked(world, "held");
     // Output resumes when the slow client disconnects.
     drop(client);
     wait_for("the rest of the output", || world.log("held").len() == 33 * NOISE_LINES);
-    world.with(|launcher| launcher.signal("held", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("held", 9)).unwrap();
     world.exit_of("held");
     world.finish(&plan);
     // The client still gets all output after the process has exited and been forgotten.
-    let plan = world.plan("killed", &["sh", "-c", &noise("true")]);
+    let plan = world.plan("killed", &["sh", "-c", &noisy_script("true")]);
     // Attach before the start, to receive the first line too.
     let mut client = world.attach("killed", false);
     world.start(&plan).unwrap();
     wait_until_blocked(world, "killed");
-    world.with(|launcher| launcher.signal("killed", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("killed", 9)).unwrap();
     world.exit_of("killed");
     let logged = world.log("killed").len();
     world.finish(&plan);
-    world.with(|launcher| launcher.forget("killed")).unwrap();
+    world
+        .with_launcher(|launcher| launcher.forget_container("killed"))
+        .unwrap();
     // The old client does not block a new process with the same ID.
     world.start(&plan).unwrap();
     assert_eq!(world.exit_of("killed").code, 0);
     let mut got = 0;
-    while let Some((_, content)) = frame(&mut client) {
+    while let Some((_, content)) = read_frame(&mut client) {
         got += content.len();
     }
     assert_eq!(got, logged);
     world.finish(&plan);
 }
 
-fn attached_before(world: &LaunchFixture) {
+fn attach_before_start(world: &LaunchFixture) {
     let mut client = world.attach("later", false);
     let plan = world.plan("later", &["echo", "hi"]);
     world.start(&plan).unwrap();
-    assert_eq!(frame(&mut client), Some((1, "hi\n".to_owned())));
-    assert_eq!(frame(&mut client), None);
+    assert_eq!(read_frame(&mut client), Some((1, "hi\n".to_owned())));
+    assert_eq!(read_frame(&mut client), None);
     world.exit_of("later");
     world.finish(&plan);
     let mut never = world.attach("never", false);
-    world.with(|launcher| launcher.forget("never")).unwrap();
-    assert_eq!(frame(&mut never), None);
+    world
+        .with_launcher(|launcher| launcher.forget_container("never"))
+        .unwrap();
+    assert_eq!(read_frame(&mut never), None);
 }
 
-fn keeper_outlives(world: &LaunchFixture) {
+fn keeper_outlives_daemon(world: &LaunchFixture) {
     let (runs, ends) = (
         world.plan("runs", &["sh", "-c", "while true; do echo on; sleep 0.1; done"]),
         world.plan("ends", &["sh", "-c", "sleep 0.3; exit 5"]),
@@ -663,9 +669,9 @@ fn keeper_outlives(world: &LaunchFixture) {
             ),
         }
     }
-    world.with(|launcher| launcher.restore_ports(&runs)).unwrap();
+    world.with_launcher(|launcher| launcher.restore_ports(&runs)).unwrap();
     world.finish(&ends);
-    world.with(|launcher| launcher.signal("runs", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("runs", 9)).unwrap();
     assert_eq!(world.exit_of("runs").code, 137);
     // The exit was not acknowledged with `forget`, so the next daemon receives it again.
     world.crash();
@@ -751,7 +757,7 @@ fn published_port(world: &LaunchFixture) {
     // The published port still works after a daemon restart.
     world.crash();
     assert_eq!(world.open().len(), 1);
-    world.with(|launcher| launcher.restore_ports(&plan)).unwrap();
+    world.with_launcher(|launcher| launcher.restore_ports(&plan)).unwrap();
     TcpListener::bind(("0.0.0.0", port)).unwrap_err();
     wait_for("a response", || fetch().as_deref() == Some("served\n"));
     // Clean up without stopping the container first.
@@ -777,7 +783,7 @@ fn out_of_memory(world: &LaunchFixture) {
     // A plain `SIGKILL` is not reported as an OOM kill.
     let plan = world.plan("killed", &["sh", "-c", "kill -9 $$; sleep 100"]);
     world.start(&plan).unwrap();
-    world.with(|launcher| launcher.signal("killed", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("killed", 9)).unwrap();
     let exit = world.exit_of("killed");
     assert!(exit.code == 137 && !exit.oom_killed);
     world.finish(&plan);

@@ -29,7 +29,7 @@ fn attach_raw(world: &LaunchFixture, id: &str) -> UnixStream {
         stderr: false,
         raw: true,
     };
-    let socket = world.with(|launcher| launcher.attach(id, attach)).unwrap();
+    let socket = world.with_launcher(|launcher| launcher.attach(id, attach)).unwrap();
     let socket = UnixStream::from(socket.socket);
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
@@ -117,7 +117,7 @@ pub(crate) fn terminals(world: &LaunchFixture) {
     client.write_all(b"busybox stty size; echo 1$((1+1))3\n").unwrap();
     let text = read_until(&mut client, "\r\n123\r\n");
     assert!(text.contains("20 30\r\n"), "{text}");
-    world.with(|launcher| launcher.resize("tty", 5, 6)).unwrap();
+    world.with_launcher(|launcher| launcher.resize("tty", 5, 6)).unwrap();
     client
         .write_all(b"busybox stty size; busybox tty; ls -l /dev/console; exit 4\n")
         .unwrap();
@@ -126,7 +126,9 @@ pub(crate) fn terminals(world: &LaunchFixture) {
     assert_eq!(world.exit_of("tty").code, 4);
     assert!(world.log("tty").contains("20 30\r\n"));
     world.finish(&plan);
-    let none = world.with(|launcher| launcher.resize("tty", 1, 1)).unwrap_err();
+    let none = world
+        .with_launcher(|launcher| launcher.resize("tty", 1, 1))
+        .unwrap_err();
     assert!(matches!(none, ExecError::NotRunning { .. }), "{none}");
 }
 
@@ -138,7 +140,7 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
         cat /proc/self/oom_score_adj; pwd; ls /proc/$$/fd; grep CapBnd /proc/self/status; exit 6";
     let mut client = world.attach("more", false);
     let more = exec_plan(world, "more", "base", &["sh", "-c", script]);
-    let started = world.with(|launcher| launcher.exec(&more)).unwrap();
+    let started = world.with_launcher(|launcher| launcher.exec(&more)).unwrap();
     assert!(started.pid > 1);
     let mut bytes = Vec::new();
     client.read_to_end(&mut bytes).unwrap();
@@ -148,9 +150,11 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
         assert!(text.contains(expected), "{expected:?} in {text:?}");
     }
     assert_eq!(world.exit_of("more").code, 6);
-    world.with(|launcher| launcher.forget("more")).unwrap();
+    world
+        .with_launcher(|launcher| launcher.forget_container("more"))
+        .unwrap();
     let missing = exec_plan(world, "more", "base", &["nothing"]);
-    let error = world.with(|launcher| launcher.exec(&missing)).unwrap_err();
+    let error = world.with_launcher(|launcher| launcher.exec(&missing)).unwrap_err();
     assert!(matches!(error, LaunchError::NotFound(_)), "{error}");
     let mut elsewhere = exec_plan(world, "more", "base", &["true"]);
     for step in &mut elsewhere.stage {
@@ -158,18 +162,20 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
             *path = "/proc/self/fd/4".into();
         }
     }
-    let error = world.with(|launcher| launcher.exec(&elsewhere)).unwrap_err();
+    let error = world.with_launcher(|launcher| launcher.exec(&elsewhere)).unwrap_err();
     assert!(error.to_string().contains("chdir to cwd"), "{error}");
     let mut profiled = exec_plan(world, "more", "base", &["true"]);
     let profile = "no-such-profile".to_owned();
     profiled.stage.insert(0, StageStep::AppArmorProfile { profile });
-    let error = world.with(|launcher| launcher.exec(&profiled)).unwrap_err();
+    let error = world.with_launcher(|launcher| launcher.exec(&profiled)).unwrap_err();
     assert!(error.to_string().contains("no-such-profile"), "{error}");
     let no_container = exec_plan(world, "more", "nobody", &["true"]);
-    world.with(|launcher| launcher.exec(&no_container)).unwrap_err();
-    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    world
+        .with_launcher(|launcher| launcher.exec(&no_container))
+        .unwrap_err();
+    world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
     assert_eq!(world.exit_of("base").code, 137);
-    let error = world.with(|launcher| launcher.exec(&missing)).unwrap_err();
+    let error = world.with_launcher(|launcher| launcher.exec(&missing)).unwrap_err();
     assert!(
         matches!(
             error,
@@ -198,7 +204,7 @@ pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
         plan
     };
     let plan_for = &plan_for;
-    world.with(|launcher| {
+    world.with_launcher(|launcher| {
         let (sender, outcomes) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             for worker in 0..EXEC_THREADS {
@@ -227,9 +233,9 @@ pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
     for _ in 0..EXEC_THREADS * EXECS_PER_THREAD / 2 {
         let (id, exit) = world.next_exit();
         assert_eq!(exit.code, 0, "{id}");
-        world.with(|launcher| launcher.forget(&id)).unwrap();
+        world.with_launcher(|launcher| launcher.forget_container(&id)).unwrap();
     }
-    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
     assert_eq!(world.exit_of("base").code, 137);
     world.finish(&plan);
 }
@@ -238,7 +244,7 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
     let plan = world.plan("base", &["sleep", "100"]);
     world.start(&plan).unwrap();
     let more = exec_plan(world, "more", "base", &["sleep", "100"]);
-    let started = world.with(|launcher| launcher.exec(&more)).unwrap();
+    let started = world.with_launcher(|launcher| launcher.exec(&more)).unwrap();
     // A restarted daemon learns which container the exec belongs to.
     world.crash();
     let adopted = world.open();
@@ -247,11 +253,13 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
         (found.pid, found.parent_container.as_deref()),
         (started.pid, Some("base"))
     );
-    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
     // A container's exit is reported after that of its exec processes.
     assert_eq!(world.exit_of("more").code, 137);
     assert_eq!(world.exit_of("base").code, 137);
-    world.with(|launcher| launcher.forget("more")).unwrap();
+    world
+        .with_launcher(|launcher| launcher.forget_container("more"))
+        .unwrap();
     world.finish(&plan);
     wait_for("the process to be gone", || {
         fs::metadata(format!("/proc/{}", started.pid)).is_err()
@@ -266,15 +274,15 @@ pub(crate) fn measure(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Durat
         let id = format!("more{round}");
         let more = exec_plan(world, &id, "base", &["true"]);
         let start_time = Instant::now();
-        world.with(|launcher| launcher.exec(&more)).unwrap();
+        world.with_launcher(|launcher| launcher.exec(&more)).unwrap();
         let started = start_time.elapsed();
         world.exit_of(&id);
         let ended = start_time.elapsed();
-        world.with(|launcher| launcher.forget(&id)).unwrap();
+        world.with_launcher(|launcher| launcher.forget_container(&id)).unwrap();
         (started, ended)
     });
     let times = times.collect();
-    world.with(|launcher| launcher.signal("base", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
     world.exit_of("base");
     world.finish(&plan);
     times

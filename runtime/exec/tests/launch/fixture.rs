@@ -155,7 +155,7 @@ impl LaunchFixture {
         drop(self.lock_launcher().take());
     }
 
-    pub(crate) fn with<T>(&self, act: impl FnOnce(&Launcher) -> T) -> T {
+    pub(crate) fn with_launcher<T>(&self, act: impl FnOnce(&Launcher) -> T) -> T {
         act(self.lock_launcher().as_ref().unwrap())
     }
 
@@ -196,7 +196,7 @@ impl LaunchFixture {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .push(plan.clone());
-        self.with(|launcher| launcher.start(plan, root, None))
+        self.with_launcher(|launcher| launcher.start(plan, root, None))
     }
 
     /// Waits for the next exit event, which must be for this container.
@@ -214,10 +214,10 @@ impl LaunchFixture {
 
     /// Cleans up and forgets a container.
     pub(crate) fn finish(&self, plan: &Plan) {
-        self.with(|launcher| {
+        self.with_launcher(|launcher| {
             launcher.cleanup(plan).unwrap();
             launcher.cleanup(plan).unwrap();
-            launcher.forget(&plan.id).unwrap();
+            launcher.forget_container(&plan.id).unwrap();
         });
     }
 
@@ -251,7 +251,7 @@ impl LaunchFixture {
             stderr: true,
             raw: false,
         };
-        let attached = self.with(|launcher| launcher.attach(id, attach)).unwrap();
+        let attached = self.with_launcher(|launcher| launcher.attach(id, attach)).unwrap();
         assert!(attached.has_backpressure);
         let socket = std::os::unix::net::UnixStream::from(attached.socket);
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -14,7 +14,7 @@ fn run_command(program: &str, line: &str) {
     assert!(output.status.success(), "{program} {line}: {output:?}");
 }
 
-fn responds(port: u16) -> bool {
+fn port_responds(port: u16) -> bool {
     let fetch = || {
         let mut text = String::new();
         let address = ([127, 0, 0, 1], port).into();
@@ -39,7 +39,7 @@ pub(crate) fn reconnects_after_keeper_socket_is_deleted(world: &LaunchFixture) {
         assert_eq!(adopted.len(), 1);
         assert_eq!((adopted[0].pid, &adopted[0].exit), (started.pid, &None));
     }
-    world.with(|launcher| launcher.signal("runs", 9)).unwrap();
+    world.with_launcher(|launcher| launcher.signal("runs", 9)).unwrap();
     assert_eq!(world.exit_of("runs").code, 137);
     world.finish(&plan);
 }
@@ -55,8 +55,11 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     }
     let (one, port) = &plans[0];
     world.start(one).unwrap();
-    wait_for("a response", || responds(*port));
-    assert!(!world.with(|launcher| launcher.repair_networks()), "nothing is missing");
+    wait_for("a response", || port_responds(*port));
+    assert!(
+        !world.with_launcher(|launcher| launcher.repair_networks()),
+        "nothing is missing"
+    );
     let tag = &world.tag;
     let table = format!("delete table inet {tag}");
     let bridge = format!("link delete {tag}");
@@ -69,11 +72,11 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
         for (program, line) in lost {
             run_command(program, line);
         }
-        assert!(!responds(*port), "{lost:?}");
-        assert!(world.with(|launcher| launcher.repair_networks()), "{lost:?}");
-        wait_for("a response", || responds(*port));
+        assert!(!port_responds(*port), "{lost:?}");
+        assert!(world.with_launcher(|launcher| launcher.repair_networks()), "{lost:?}");
+        wait_for("a response", || port_responds(*port));
         assert!(
-            !world.with(|launcher| launcher.repair_networks()),
+            !world.with_launcher(|launcher| launcher.repair_networks()),
             "nothing is left to repair"
         );
     }
@@ -82,13 +85,13 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     run_command("ip", &bridge);
     let (two, other) = &plans[1];
     world.start(two).unwrap();
-    wait_for("both responses", || responds(*port) && responds(*other));
+    wait_for("both responses", || port_responds(*port) && port_responds(*other));
     // The port of a removed container is not restored.
     world.finish(two);
     assert_eq!(world.exit_of("two").code, 137);
     run_command("nft", &table);
-    assert!(world.with(|launcher| launcher.repair_networks()));
-    assert!(responds(*port) && !responds(*other));
+    assert!(world.with_launcher(|launcher| launcher.repair_networks()));
+    assert!(port_responds(*port) && !port_responds(*other));
     assert_eq!(berth_exec::nft::list_published(tag).unwrap().len(), 1);
     world.finish(one);
     assert_eq!(world.exit_of("one").code, 137);

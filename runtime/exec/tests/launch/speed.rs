@@ -32,15 +32,17 @@ pub(crate) fn measure() {
                 connect.push(time_network(&plan));
             }
             let start_time = Instant::now();
-            world.with(|launcher| launcher.start(&plan, mounted, None)).unwrap();
+            world
+                .with_launcher(|launcher| launcher.start(&plan, mounted, None))
+                .unwrap();
             start.push(start_time.elapsed());
             let start_time = Instant::now();
             world.exit_of(&plan.id);
             end.push(start_time.elapsed());
             let start_time = Instant::now();
-            world.with(|launcher| {
+            world.with_launcher(|launcher| {
                 launcher.cleanup(&plan).unwrap();
-                launcher.forget(&plan.id).unwrap();
+                launcher.forget_container(&plan.id).unwrap();
             });
             clean.push(start_time.elapsed());
         }

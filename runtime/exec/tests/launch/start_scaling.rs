@@ -10,7 +10,7 @@ use berth_plan::{HostStep, StageStep};
 use crate::fixture::{LaunchFixture, leftovers, wait_for};
 
 /// The process uses its network interface as early as possible.
-pub(crate) fn a_stage_waits_for_its_interface(world: &LaunchFixture) {
+pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture) {
     for last in 2..12 {
         let command = ["cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"];
         let mut plan = world.plan(&format!("gated{last}"), &command);
@@ -56,7 +56,7 @@ pub(crate) fn fork_does_not_copy_other_containers_fds(world: &LaunchFixture) {
         assert!(status.contains("FDSize:\t64\n"), "{status}");
     }
     for plan in &plans {
-        world.with(|launcher| launcher.signal(&plan.id, 9)).unwrap();
+        world.with_launcher(|launcher| launcher.signal(&plan.id, 9)).unwrap();
         assert_eq!(world.exit_of(&plan.id).code, 137);
         world.finish(plan);
     }

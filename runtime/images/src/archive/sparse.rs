@@ -3,14 +3,14 @@
 
 use std::io::Read;
 
-use super::{Archive, BAD_RECORD, BLOCK, Records, decimal, unsigned};
+use super::{Archive, BAD_RECORD, BLOCK_BYTES, Records, parse_decimal, parse_unsigned};
 use crate::error::ArchiveError;
 
 /// Maximum data segments in a sparse file.
-const PART_LIMIT: usize = 100_000;
+const MAX_SEGMENTS: usize = 100_000;
 
 /// Size of an offset and length pair in the old GNU sparse header.
-const PART_BYTES: usize = 24;
+const MAP_ENTRY_BYTES: usize = 24;
 
 const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("invalid sparse file map");
 
@@ -25,15 +25,15 @@ pub(crate) struct Sparse {
 
 impl Sparse {
     fn push(&mut self, offset: u64, length: u64) -> Result<(), ArchiveError> {
-        if self.parts.len() == PART_LIMIT {
-            return Err(ArchiveError::Limit(format!("{PART_LIMIT} parts of a sparse file")));
+        if self.parts.len() == MAX_SEGMENTS {
+            return Err(ArchiveError::Limit(format!("{MAX_SEGMENTS} parts of a sparse file")));
         }
         self.parts.push((offset, length));
         Ok(())
     }
 
     /// Checks that the segments are ordered, do not overlap and add up to the content size.
-    pub(super) fn checked(self, content: u64) -> Result<Self, ArchiveError> {
+    pub(super) fn validate(self, content: u64) -> Result<Self, ArchiveError> {
         let mut end = 0_u64;
         let mut sum = 0_u64;
         for (offset, length) in &self.parts {
@@ -58,34 +58,38 @@ pub(super) enum PaxSparse {
     InContent(u64),
 }
 
-fn record<'a>(records: &'a Records, name: &str) -> Option<&'a Vec<u8>> {
+fn find_pax_record<'a>(records: &'a Records, name: &str) -> Option<&'a Vec<u8>> {
     let mut records = records.iter();
     records.find(|(key, _)| key == name.as_bytes()).map(|(_, value)| value)
 }
 
 /// The real name of a sparse file, which replaces the placeholder that older readers see.
-pub(super) fn name(records: &Records) -> Option<&Vec<u8>> {
-    record(records, "GNU.sparse.name")
+pub(super) fn real_file_name(records: &Records) -> Option<&Vec<u8>> {
+    find_pax_record(records, "GNU.sparse.name")
 }
 
 pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveError> {
     if !records.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
         return Ok(PaxSparse::NotSparse);
     }
-    let number = |name: &str| record(records, name).map(|value| decimal(value)).transpose();
+    let number = |name: &str| {
+        find_pax_record(records, name)
+            .map(|value| parse_decimal(value))
+            .transpose()
+    };
     if number("GNU.sparse.major")? == Some(1) && number("GNU.sparse.minor")? == Some(0) {
         return number("GNU.sparse.realsize")?
             .map(PaxSparse::InContent)
             .ok_or(BAD_RECORD);
     }
-    let (Some(map), Some(length)) = (record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
+    let (Some(map), Some(length)) = (find_pax_record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
         return Err(ArchiveError::Header("unknown sparse file format"));
     };
     let mut sparse = Sparse {
         length,
         ..Sparse::default()
     };
-    let numbers: Result<Vec<u64>, _> = map.split(|byte| *byte == b',').map(decimal).collect();
+    let numbers: Result<Vec<u64>, _> = map.split(|byte| *byte == b',').map(parse_decimal).collect();
     for pair in numbers?.chunks(2) {
         let [offset, length] = pair else {
             return Err(BAD_RECORD);
@@ -97,7 +101,7 @@ pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveEr
 
 impl<R: Read> Archive<R> {
     /// Reads the sparse map that precedes the content: one decimal number per line, padded to a block.
-    pub(super) fn parts_in_content(&mut self, length: u64) -> Result<Sparse, ArchiveError> {
+    pub(super) fn read_sparse_map_from_content(&mut self, length: u64) -> Result<Sparse, ArchiveError> {
         let mut sparse = Sparse {
             length,
             ..Sparse::default()
@@ -105,14 +109,14 @@ impl<R: Read> Archive<R> {
         let mut numbers: Vec<u64> = Vec::new();
         let mut line = Vec::new();
         loop {
-            let mut block = [0; BLOCK];
+            let mut block = [0; BLOCK_BYTES];
             self.content().read_exact(&mut block).map_err(ArchiveError::Read)?;
             for byte in block {
                 if byte != b'\n' {
                     line.push(byte);
                     continue;
                 }
-                numbers.push(decimal(&std::mem::take(&mut line))?);
+                numbers.push(parse_decimal(&std::mem::take(&mut line))?);
                 let count = numbers[0];
                 if let [_, .., offset, length] = numbers.as_slice()
                     && numbers.len() % 2 == 1
@@ -123,35 +127,35 @@ impl<R: Read> Archive<R> {
                     return Ok(sparse);
                 }
             }
-            if line.len() > BLOCK {
+            if line.len() > BLOCK_BYTES {
                 return Err(BAD_RECORD);
             }
         }
     }
 
     /// Reads the sparse map from an old GNU header and its continuation blocks.
-    pub(super) fn parts_in_headers(&mut self, header: &[u8; BLOCK]) -> Result<Sparse, ArchiveError> {
+    pub(super) fn read_sparse_map_from_headers(&mut self, header: &[u8; BLOCK_BYTES]) -> Result<Sparse, ArchiveError> {
         let mut sparse = Sparse {
-            length: unsigned(&header[483..495])?,
+            length: parse_unsigned(&header[483..495])?,
             ..Sparse::default()
         };
-        take_parts(&mut sparse, &header[386..482])?;
+        parse_map_entries(&mut sparse, &header[386..482])?;
         let mut is_extended = header[482] != 0;
         while is_extended {
-            let block = self.block()?.ok_or(BAD_SPARSE_MAP)?;
-            take_parts(&mut sparse, &block[..504])?;
+            let block = self.read_block()?.ok_or(BAD_SPARSE_MAP)?;
+            parse_map_entries(&mut sparse, &block[..504])?;
             is_extended = block[504] != 0;
         }
         Ok(sparse)
     }
 }
 
-fn take_parts(sparse: &mut Sparse, bytes: &[u8]) -> Result<(), ArchiveError> {
-    for part in bytes.chunks_exact(PART_BYTES) {
+fn parse_map_entries(sparse: &mut Sparse, bytes: &[u8]) -> Result<(), ArchiveError> {
+    for part in bytes.chunks_exact(MAP_ENTRY_BYTES) {
         if part.iter().all(|byte| *byte == 0) {
             break;
         }
-        sparse.push(unsigned(&part[..12])?, unsigned(&part[12..])?)?;
+        sparse.push(parse_unsigned(&part[..12])?, parse_unsigned(&part[12..])?)?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 
 /// Maximum length of the ELF interpreter path.
-const LOADER_LIMIT: u64 = 4096;
+const MAX_INTERPRETER_PATH_BYTES: u64 = 4096;
 
 /// Maximum ELF program headers; a real executable has about fifteen.
 const HEADER_LIMIT: u16 = 64;
@@ -33,12 +33,12 @@ impl Libraries {
     /// executable has none.
     pub(super) fn find(executable: &Path) -> io::Result<Self> {
         let mut found = Self::default();
-        let Some(loader) = loader(executable)? else {
+        let Some(loader) = read_elf_interpreter(executable)? else {
             return Ok(found);
         };
         found.files.insert(loader.clone(), loader.clone());
         let loader_file = fs::canonicalize(&loader)?;
-        for mapped in mapped(&fs::read_to_string("/proc/self/maps")?) {
+        for mapped in mapped_libraries(&fs::read_to_string("/proc/self/maps")?) {
             if mapped == loader_file || !mapped.is_file() {
                 continue;
             }
@@ -90,7 +90,7 @@ fn stem(name: &OsStr) -> Option<Vec<u8>> {
 }
 
 /// The shared libraries listed in `/proc/self/maps`.
-fn mapped(maps: &str) -> Vec<PathBuf> {
+fn mapped_libraries(maps: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = maps
         .lines()
         // The path is the sixth column. Anonymous mappings have none, or a name in brackets.
@@ -104,7 +104,7 @@ fn mapped(maps: &str) -> Vec<PathBuf> {
 }
 
 /// The executable's ELF interpreter; `None` if it is statically linked.
-pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn read_elf_interpreter(executable: &Path) -> io::Result<Option<PathBuf>> {
     let invalid = |what| io::Error::new(io::ErrorKind::InvalidData, what);
     let file = File::open(executable)?;
     let mut header = [0; 64];
@@ -129,7 +129,7 @@ pub(super) fn loader(executable: &Path) -> io::Result<Option<PathBuf>> {
             continue;
         }
         let (offset, length) = (read_u64(&entry, 8), read_u64(&entry, 32));
-        if length > LOADER_LIMIT {
+        if length > MAX_INTERPRETER_PATH_BYTES {
             return Err(invalid("an executable whose loader path is too long"));
         }
         let mut path = vec![0; usize::try_from(length).unwrap_or_default()];
@@ -150,7 +150,7 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use std::path::{Path, PathBuf};
 
-    use super::{Libraries, loader, mapped};
+    use super::{Libraries, mapped_libraries, read_elf_interpreter};
 
     #[test]
     fn libraries_are_read_from_mappings() {
@@ -162,7 +162,7 @@ mod tests {
             7ffd-7ffe rw-p 00000000 00:00 0 [stack]\n\
             7f05-7f06 r--p 00000000 fe:00 3 /a b/libx.so.1.2\n";
         assert_eq!(
-            mapped(maps),
+            mapped_libraries(maps),
             [
                 PathBuf::from("/a b/libx.so.1.2"),
                 PathBuf::from("/usr/lib/x86_64-linux-gnu/libc.so.6")
@@ -184,8 +184,8 @@ mod tests {
 
     #[test]
     fn reads_elf_interpreter() {
-        let found = loader(&std::env::current_exe().unwrap()).unwrap();
+        let found = read_elf_interpreter(&std::env::current_exe().unwrap()).unwrap();
         assert!(found.is_none_or(|loader| loader.is_absolute() && loader.exists()));
-        loader(Path::new("/etc/passwd")).unwrap_err();
+        read_elf_interpreter(Path::new("/etc/passwd")).unwrap_err();
     }
 }

@@ -83,7 +83,7 @@ fn tokenize(
 const SHELL_SPECIAL_PARAMS: [char; 7] = ['@', '*', '#', '?', '-', '$', '!'];
 
 /// Returns the length of the variable name at the start of `text`.
-fn name_end(text: &str) -> usize {
+fn variable_name_len(text: &str) -> usize {
     if text.starts_with(SHELL_SPECIAL_PARAMS) {
         return 1;
     }
@@ -103,7 +103,7 @@ fn expand_variable(
 ) -> Result<String, &'static str> {
     let text = rest.as_str();
     let Some(inner) = text.strip_prefix('{') else {
-        let (name, after) = text.split_at(name_end(text));
+        let (name, after) = text.split_at(variable_name_len(text));
         *rest = after.chars();
         if name.is_empty() {
             return Ok("$".to_owned());
@@ -113,7 +113,7 @@ fn expand_variable(
     let end = find_closing_brace(inner, scope.escape).ok_or("missing closing brace")?;
     let (expression, after) = (&inner[..end], &inner[end + 1..]);
     *rest = after.chars();
-    let (name, operator) = expression.split_at(name_end(expression));
+    let (name, operator) = expression.split_at(variable_name_len(expression));
     if name.is_empty() {
         return Err("a name is missing in ${}");
     }

@@ -99,7 +99,7 @@ fn parse_marker(text: &str) -> Option<HeredocMarker> {
         Some(text) => (true, text),
         None => (false, text),
     };
-    let (name, expand) = delimiter(text)?;
+    let (name, expand) = parse_delimiter(text)?;
     let is_valid = !name.is_empty() && !name.starts_with(|ch: char| ch.is_ascii_digit());
     is_valid.then_some(HeredocMarker {
         name,
@@ -109,7 +109,7 @@ fn parse_marker(text: &str) -> Option<HeredocMarker> {
 }
 
 /// Parses the leading shell token as a heredoc delimiter. Also returns whether it was unquoted.
-fn delimiter(text: &str) -> Option<(String, bool)> {
+fn parse_delimiter(text: &str) -> Option<(String, bool)> {
     let (mut word, mut quote, mut is_unquoted) = (String::new(), None, true);
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::*;
 
-fn packed(path: &Path, mode: PackMode) -> Vec<u8> {
+fn pack_to_bytes(path: &Path, mode: PackMode) -> Vec<u8> {
     let mut bytes = Vec::new();
     let directory = File::open(path).unwrap().into();
     pack_directory(directory, b".", mode, &[b"skipped"], None, &mut bytes).unwrap();
@@ -26,7 +26,7 @@ fn tar_crate_reads_all_entries() {
     fs::write(root.join(&long), "x").unwrap();
     fs::write(root.join("skipped"), "x").unwrap();
     fs::set_permissions(root.join("a/b"), fs::Permissions::from_mode(0o2750)).unwrap();
-    let bytes = packed(root, PackMode::Everything);
+    let bytes = pack_to_bytes(root, PackMode::Everything);
     let mut archive = tar::Archive::new(bytes.as_slice());
     let mut seen = Vec::new();
     for entry in archive.entries().unwrap() {

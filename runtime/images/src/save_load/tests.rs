@@ -141,7 +141,7 @@ fn local_layers_are_compressed_only_for_push() {
     let other = ImageStore::open(target_dir.path()).unwrap();
     other.load(saved.as_slice(), |_| ()).unwrap();
     for temp_dir in [&source_dir, &target_dir] {
-        let layer = temp_dir.path().join("layers").join(hex(&image.layers[0]));
+        let layer = temp_dir.path().join("layers").join(digest_hex(&image.layers[0]));
         assert!(
             !layer.join("archive").exists(),
             "a reproducible archive must not be stored"
@@ -172,7 +172,7 @@ fn implicit_directories_keep_lower_layer_metadata() {
     let loaded = store
         .load(docker_save_archive(&layers, "app:old").as_slice(), |_| ())
         .unwrap();
-    assert_eq!(loaded[0].names[0].familiar(), "app:old");
+    assert_eq!(loaded[0].names[0].familiar_string(), "app:old");
     let lower = store
         .container_layers("app:old", &temp_dir.path().join("container"))
         .unwrap()
@@ -359,7 +359,7 @@ fn loads_legacy_docker_archives() {
         .load(legacy_archive(&layers, Some(&names)).as_slice(), |_| ())
         .unwrap();
     let shown = |loaded: &LoadedImage| {
-        let names: Vec<String> = loaded.names.iter().map(Reference::familiar).collect();
+        let names: Vec<String> = loaded.names.iter().map(Reference::familiar_string).collect();
         (names, loaded.image.config.cmd.clone().unwrap().0)
     };
     let strings = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use rustix::fs::statvfs;
 
 use super::pending_images::directory_size;
-use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_directory, hex};
+use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_directory, digest_hex};
 use crate::digest;
 use crate::error::ImageError;
 
@@ -57,7 +57,10 @@ impl ImageStore {
     /// On an I/O error.
     pub fn cache_directory(&self, id: &str) -> Result<(PathBuf, LayerPin), ImageError> {
         let _write_guard = self.lock_for_write();
-        let path = self.root.join("caches").join(hex(&digest::sha256(id.as_bytes())));
+        let path = self
+            .root
+            .join("caches")
+            .join(digest_hex(&digest::sha256(id.as_bytes())));
         let pin = self.pin(&[path.to_string_lossy().into_owned()]);
         let created = create_directory(&self.root.join("caches"), PRIVATE_DIR_MODE);
         let created = match created.and_then(|()| fs::create_dir(&path)) {
@@ -118,7 +121,7 @@ impl ImageStore {
             let document = serde_json::from_slice::<ConfigDocument>(&bytes).ok();
             let last = document.and_then(|document| document.history_entries().pop());
             entries.push(BuildCacheEntry {
-                id: hex(&key).to_owned(),
+                id: digest_hex(&key).to_owned(),
                 is_cache_mount: false,
                 description: last.map(|step| step.created_by).unwrap_or_default(),
                 size: layers.iter().filter_map(|layer| layer_sizes.remove(layer)).sum(),
@@ -160,7 +163,7 @@ impl ImageStore {
         }
         let trash_path = self.temp_path();
         fs::rename(path, &trash_path)?;
-        self.trash().push(trash_path);
+        self.lock_trash().push(trash_path);
         Ok(size)
     }
 

@@ -68,7 +68,7 @@ pub struct ImageHistoryEntry {
 impl ConfigDocument {
     /// A single-layer image config for the host platform, with the current time.
     pub(crate) fn new(config: ImageConfig, comment: &str, layer: &str) -> Self {
-        let created = now();
+        let created = now_rfc3339();
         Self {
             architecture: architecture().to_owned(),
             variant: String::new(),
@@ -119,7 +119,7 @@ impl ConfigDocument {
             architecture: architecture().to_owned(),
             variant: String::new(),
             os: "linux".to_owned(),
-            created: now(),
+            created: now_rfc3339(),
             author: String::new(),
             comment: String::new(),
             config: ImageConfig::default(),
@@ -133,7 +133,7 @@ impl ConfigDocument {
 
     /// Records the result of a build instruction.
     pub(crate) fn add_step(&mut self, config: ImageConfig, created_by: &str, layer: Option<&str>) {
-        self.created = now();
+        self.created = now_rfc3339();
         self.comment.clear();
         self.config = config;
         self.rootfs.diff_ids.extend(layer.map(ToOwned::to_owned));
@@ -187,7 +187,7 @@ impl ConfigDocument {
         &self.rootfs.diff_ids
     }
 
-    pub(crate) fn image(&self, id: &str, size: u64, (names, digests): (Vec<String>, Vec<String>)) -> Image {
+    pub(crate) fn to_image(&self, id: &str, size: u64, (names, digests): (Vec<String>, Vec<String>)) -> Image {
         Image {
             id: id.to_owned(),
             config: self.config.clone(),
@@ -204,7 +204,7 @@ impl ConfigDocument {
     }
 }
 
-fn now() -> String {
+fn now_rfc3339() -> String {
     // Formatting fails for years with more than four digits only.
     OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default()
 }

@@ -85,7 +85,7 @@ pub(super) fn sync_file_system(path: &Path) -> io::Result<()> {
 }
 
 /// Strips the `sha256:` prefix from a digest.
-pub(crate) fn hex(digest: &str) -> &str {
+pub(crate) fn digest_hex(digest: &str) -> &str {
     digest.strip_prefix("sha256:").unwrap_or(digest)
 }
 

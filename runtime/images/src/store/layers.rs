@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime};
 use berth_wire::oci::{Descriptor, is_digest};
 
 use super::{
-    ConfigDocument, Image, ImageStore, PRIVATE_DIR_MODE, ROOT_MODE, State, create_directory, files, hex, write_atomic,
+    ConfigDocument, Image, ImageStore, PRIVATE_DIR_MODE, ROOT_MODE, State, create_directory, digest_hex, files,
+    write_atomic,
 };
 use crate::error::ImageError;
 use crate::throttle::ThrottledReader;
@@ -40,7 +41,7 @@ pub(super) struct Layer {
 
 /// Per-layer reference counts for users other than images.
 #[derive(Default)]
-pub(super) struct Pins {
+pub(super) struct LayerPinCounts {
     counts: Mutex<BTreeMap<String, PinCount>>,
     /// See [`ImageStore::on_unused_layers`].
     notify: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -53,13 +54,13 @@ struct PinCount {
     is_unused: bool,
 }
 
-impl std::fmt::Debug for Pins {
+impl std::fmt::Debug for LayerPinCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.counts.fmt(f)
     }
 }
 
-impl Pins {
+impl LayerPinCounts {
     fn lock_counts(&self) -> MutexGuard<'_, BTreeMap<String, PinCount>> {
         // Lock poisoning is harmless: each counter is updated independently.
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
@@ -69,7 +70,7 @@ impl Pins {
 /// Protects layers from garbage collection, including layers that have not been added yet.
 #[derive(Debug)]
 pub struct LayerPin {
-    pins: Arc<Pins>,
+    pins: Arc<LayerPinCounts>,
     layers: Vec<String>,
 }
 
@@ -120,7 +121,7 @@ impl ImageStore {
         if !is_digest(digest) {
             return Err(ImageError::Digest(digest.to_owned()));
         }
-        Ok(self.root.join("partial").join(hex(digest)))
+        Ok(self.root.join("partial").join(digest_hex(digest)))
     }
 
     pub(super) fn load_layers(&self) -> Result<BTreeMap<String, Layer>, ImageError> {
@@ -167,7 +168,7 @@ impl ImageStore {
             }
             let archive = self.state().layers.get(&layer).and_then(|layer| layer.archive.clone());
             if let Some(archive) = archive {
-                let partial = self.root.join("partial").join(hex(&archive.digest));
+                let partial = self.root.join("partial").join(digest_hex(&archive.digest));
                 fs::rename(self.layer_dir(&layer).join(ARCHIVE_FILE), partial)?;
             }
         }
@@ -387,7 +388,7 @@ impl ImageStore {
     }
 
     fn layer_dir(&self, digest: &str) -> PathBuf {
-        self.root.join("layers").join(hex(digest))
+        self.root.join("layers").join(digest_hex(digest))
     }
 
     /// Total size of all layers in bytes, counting shared layers once.
@@ -419,7 +420,7 @@ impl ImageStore {
             }
             let trash_path = self.temp_path();
             match fs::rename(self.layer_dir(&layer), &trash_path) {
-                Ok(()) => self.trash().push(trash_path),
+                Ok(()) => self.lock_trash().push(trash_path),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -438,7 +439,7 @@ impl ImageStore {
         self.pins.lock_counts().contains_key(key)
     }
 
-    pub(super) fn trash(&self) -> MutexGuard<'_, Vec<PathBuf>> {
+    pub(super) fn lock_trash(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         // Lock poisoning is harmless: the list cannot be left half updated.
         self.trash.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -446,7 +447,7 @@ impl ImageStore {
     /// Deletes the files of trashed layers. This can be slow, but holds no lock. Failed deletions are retried
     /// at the next start.
     pub fn empty_trash(&self) {
-        let trashed = std::mem::take(&mut *self.trash());
+        let trashed = std::mem::take(&mut *self.lock_trash());
         for path in trashed {
             if let Err(error) = erase::erase(&path) {
                 tracing::warn!(?path, %error, "a removed layer could not be erased");

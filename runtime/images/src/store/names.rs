@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use super::{ImageStore, State, files, hex, write_atomic};
+use super::{ImageStore, State, digest_hex, files, write_atomic};
 use crate::error::ImageError;
 use crate::reference::{Reference, ReferenceError, is_hexadecimal};
 use crate::store::Image;
@@ -76,7 +76,7 @@ impl ImageStore {
     ///
     /// # Errors
     /// If the name is invalid or the repository has no tags.
-    pub fn tags_in(&self, repository: &str) -> Result<Vec<Reference>, ImageError> {
+    pub fn tags_in_repository(&self, repository: &str) -> Result<Vec<Reference>, ImageError> {
         self.ensure_builtin_for(Some(repository))?;
         let wanted = Reference::parse(repository)?;
         let state = self.state();
@@ -132,7 +132,7 @@ impl State {
         }
         let digits = text.strip_prefix("sha256:").unwrap_or(text);
         if !digits.is_empty() && digits.bytes().all(is_hexadecimal) {
-            let mut found = self.images.keys().filter(|id| hex(id).starts_with(digits));
+            let mut found = self.images.keys().filter(|id| digest_hex(id).starts_with(digits));
             match (found.next(), found.next()) {
                 (Some(id), None) => return Ok((id.clone(), None)),
                 (Some(_), Some(_)) => return Err(ImageError::Ambiguous(digits.to_owned())),
@@ -143,7 +143,7 @@ impl State {
             return Err(ImageError::NotFound(text.to_owned()));
         }
         match parsed {
-            Ok(name) => Err(ImageError::NotFound(name.familiar())),
+            Ok(name) => Err(ImageError::NotFound(name.familiar_string())),
             Err(ReferenceError::Hexadecimal(digits)) => Err(ImageError::NotFound(digits)),
             Err(error) => Err(error.into()),
         }

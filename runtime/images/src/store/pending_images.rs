@@ -130,7 +130,7 @@ impl ImageStore {
             Some(image) => {
                 let image = self.resolve(image)?;
                 self.check_layers(&image)?;
-                self.document(&image.id)?
+                self.config_document(&image.id)?
             }
             None => ConfigDocument::empty(),
         };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 
-use super::{ImageStore, State, hex};
+use super::{ImageStore, State, digest_hex};
 use crate::error::ImageError;
 use crate::reference::Reference;
 
@@ -69,7 +69,7 @@ impl ImageStore {
         } = plan_removal(&self.state(), reference, options, &in_use)?;
         let mut removed: Vec<RemovedImageItem> = names
             .iter()
-            .map(|name| RemovedImageItem::Untagged(name.familiar()))
+            .map(|name| RemovedImageItem::Untagged(name.familiar_string()))
             .collect();
         if !names.is_empty() {
             self.update_names(|references| references.retain(|name, _| !names.contains(name)))?;
@@ -118,11 +118,11 @@ fn plan_removal(
     in_use: &impl Fn(&str) -> Option<ImageUser>,
 ) -> Result<RemovalPlan, ImageError> {
     let (id, name) = state.find(reference)?;
-    let short = hex(&id)[..SHORT_ID_LEN].to_owned();
+    let short = digest_hex(&id)[..SHORT_ID_LEN].to_owned();
     let all: Vec<Reference> = state.names_of(&id).cloned().collect();
     let user = in_use(&id);
     if let Some(name) = name {
-        let names = with_digests(name, &all);
+        let names = references_to_remove(name, &all);
         let last = names.len() == all.len();
         if let (true, false, Some(user)) = (last, options.force, &user) {
             return Err(ImageError::NameInUse {
@@ -162,7 +162,7 @@ fn plan_removal(
 }
 
 /// Returns the references to remove. Removing a repository's last tag also removes its digest references.
-fn with_digests(name: Reference, all: &[Reference]) -> Vec<Reference> {
+fn references_to_remove(name: Reference, all: &[Reference]) -> Vec<Reference> {
     let same = |other: &&Reference| other.name() == name.name() && **other != name;
     let others: Vec<&Reference> = all.iter().filter(same).collect();
     if name.tag().is_none() || others.iter().any(|other| other.tag().is_some()) {

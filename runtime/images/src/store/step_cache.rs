@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use super::pending_images::PendingImage;
-use super::{ConfigDocument, ImageStore, PRIVATE_DIR_MODE, create_directory, files, hex};
+use super::{ConfigDocument, ImageStore, PRIVATE_DIR_MODE, create_directory, digest_hex, files};
 use crate::error::ImageError;
 
 /// Maps each cache key to the image's layers after that step.
@@ -16,7 +16,7 @@ pub(super) type StepIndex = BTreeMap<String, Vec<String>>;
 
 impl ImageStore {
     pub(super) fn step_path(&self, key: &str) -> PathBuf {
-        self.root.join("steps").join(hex(key))
+        self.root.join("steps").join(digest_hex(key))
     }
 
     /// Loads the cached steps and deletes unreadable ones.

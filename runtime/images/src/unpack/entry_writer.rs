@@ -28,10 +28,10 @@ const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 const PARENT_MODE: u32 = 0o755;
 
 /// A directory's mode during unpacking; its real mode is applied at the end.
-const UNFINISHED_MODE: u32 = 0o700;
+const DIR_MODE_WHILE_UNPACKING: u32 = 0o700;
 
 /// Size of the buffer for copying file contents.
-const COPY_BUFFER: usize = 128 * 1024;
+const COPY_BUFFER_BYTES: usize = 128 * 1024;
 
 /// Minimum disk usage assumed per file, in bytes.
 const MIN_FILE_DISK_BYTES: u64 = 4096;
@@ -160,7 +160,7 @@ impl EntryWriter {
             root,
             path: Vec::new(),
             directory: None,
-            buffer: vec![0; COPY_BUFFER],
+            buffer: vec![0; COPY_BUFFER_BYTES],
             bytes_since_check: (destination == UnpackTarget::Layer).then_some(0),
             created_parents: BTreeSet::new(),
         }
@@ -176,7 +176,7 @@ impl EntryWriter {
     }
 
     /// Makes `path` the current directory, creating it if needed.
-    pub(super) fn enter(&mut self, path: &[Vec<u8>]) -> Result<(), EntryError> {
+    pub(super) fn enter_directory(&mut self, path: &[Vec<u8>]) -> Result<(), EntryError> {
         if path == self.path {
             return Ok(());
         }
@@ -234,7 +234,7 @@ impl EntryWriter {
 
     /// Creates a directory, or keeps an existing one.
     pub(super) fn create_directory(&mut self, name: &[u8]) -> Result<(), EntryError> {
-        let mode = Mode::from_raw_mode(UNFINISHED_MODE);
+        let mode = Mode::from_raw_mode(DIR_MODE_WHILE_UNPACKING);
         match mkdirat(self.current_dir(), name, mode) {
             Err(Errno::EXIST) => {}
             result => return Ok(result?),
@@ -258,7 +258,7 @@ impl EntryWriter {
         Ok(())
     }
 
-    pub(super) fn file(
+    pub(super) fn write_file(
         &mut self,
         name: &[u8],
         meta: &EntryMetadata,

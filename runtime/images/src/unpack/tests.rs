@@ -34,7 +34,7 @@ impl Header {
         Self(header)
     }
 
-    fn with(mut self, at: usize, bytes: &[u8]) -> Self {
+    fn with_bytes_at(mut self, at: usize, bytes: &[u8]) -> Self {
         self.0[at..at + bytes.len()].copy_from_slice(bytes);
         self
     }
@@ -57,7 +57,7 @@ impl RawTarBuilder {
     }
 
     fn entry(self, flag: u8, name: &str, link: &str) -> Self {
-        self.header(Header::new(flag, name, "00000000000\0").with(157, link.as_bytes()))
+        self.header(Header::new(flag, name, "00000000000\0").with_bytes_at(157, link.as_bytes()))
     }
 
     pub(crate) fn file(self, name: &str, content: &str) -> Self {
@@ -142,7 +142,7 @@ fn check(archive: RawTarBuilder, expected: Result<(), &str>) -> LayerSandbox {
     sandbox
 }
 
-fn attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
+fn read_xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     let mut value = vec![0; 256];
     let length = rustix::fs::lgetxattr(path, name, &mut value[..]).ok()?;
     value.truncate(length);
@@ -248,8 +248,8 @@ fn creates_links_devices_and_fifos() {
             .hard_link("b/soft-too", "./b/soft")
             .header(
                 Header::new(b'3', "null", "00000000000\0")
-                    .with(329, b"0000001\0")
-                    .with(337, b"0000003\0"),
+                    .with_bytes_at(329, b"0000001\0")
+                    .with_bytes_at(337, b"0000003\0"),
             )
             .entry(b'6', "fifo", ""),
         Ok(()),
@@ -403,10 +403,10 @@ fn whiteouts_are_converted_to_overlayfs_format() {
         assert!(found.file_type().is_char_device() && found.rdev() == 0, "{name}");
     }
     assert_eq!(
-        attribute(&layer.join("d/back"), "trusted.overlay.opaque").unwrap(),
+        read_xattr(&layer.join("d/back"), "trusted.overlay.opaque").unwrap(),
         b"y"
     );
-    assert_eq!(attribute(&layer.join("o"), "trusted.overlay.opaque").unwrap(), b"y");
+    assert_eq!(read_xattr(&layer.join("o"), "trusted.overlay.opaque").unwrap(), b"y");
     assert_eq!(fs::read_dir(layer.join("d")).unwrap().count(), 3);
     assert_eq!(fs::read_dir(layer.join("o")).unwrap().count(), 0);
     for name in [".wh.", ".wh..", ".wh..."] {
@@ -420,8 +420,8 @@ fn whiteouts_are_converted_to_overlayfs_format() {
     check(
         RawTarBuilder::default().header(
             Header::new(b'3', "x", "00000000000\0")
-                .with(329, b"0000000\0")
-                .with(337, b"0000000\0"),
+                .with_bytes_at(329, b"0000000\0")
+                .with_bytes_at(337, b"0000000\0"),
         ),
         Err("entry \"x\" is an overlayfs whiteout device"),
     );
@@ -451,10 +451,10 @@ fn only_allowed_xattrs_are_applied() {
         Ok(()),
     );
     let directory = sandbox.layer().join("d");
-    assert_eq!(attribute(&directory, "trusted.overlay.opaque"), None);
-    assert_eq!(attribute(&directory, "user.overlay.opaque"), None);
+    assert_eq!(read_xattr(&directory, "trusted.overlay.opaque"), None);
+    assert_eq!(read_xattr(&directory, "user.overlay.opaque"), None);
     let file = sandbox.layer().join("f");
-    assert_eq!(attribute(&file, "security.capability").unwrap(), capability);
+    assert_eq!(read_xattr(&file, "security.capability").unwrap(), capability);
     let found = file.metadata().unwrap();
     assert_eq!((found.mtime(), found.mtime_nsec()), (-2, 750_000_000));
 }
@@ -471,9 +471,9 @@ fn invalid_entry_sizes_are_rejected() {
     cut.truncate(512 + "content".len());
     sandbox.unpack(&cut).unwrap();
     assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "content");
-    let negative = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xff; 12]));
+    let negative = RawTarBuilder::default().header(Header::new(b'0', "f", "").with_bytes_at(124, &[0xff; 12]));
     check(negative, Err("a negative number in a header"));
-    let huge = RawTarBuilder::default().header(Header::new(b'0', "f", "").with(124, &[0xbf; 12]));
+    let huge = RawTarBuilder::default().header(Header::new(b'0', "f", "").with_bytes_at(124, &[0xbf; 12]));
     check(huge, Err("an invalid number in a header"));
     check(header("0000000008\0\0"), Err("an invalid number in a header"));
     check(header("-0000000001\0"), Err("an invalid number in a header"));
@@ -492,7 +492,7 @@ fn invalid_entry_sizes_are_rejected() {
     assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "abc");
     let vast = RawTarBuilder::default().pax_records(b'x', &[("size", b"18446744073709551615")]);
     check(vast.file("f", ""), Err("a damaged extension header"));
-    let symlink = RawTarBuilder::default().header(Header::new(b'2', "s", "00000000005\0").with(157, b"x"));
+    let symlink = RawTarBuilder::default().header(Header::new(b'2', "s", "00000000005\0").with_bytes_at(157, b"x"));
     check(
         symlink.content(b"abcde"),
         Err("content for an entry that is not a file"),

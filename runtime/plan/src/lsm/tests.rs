@@ -126,21 +126,24 @@ fn policies_without_containers_or_levels() {
 #[test]
 fn mcs_levels_are_unique_category_pairs() {
     assert_eq!(
-        (level(0), level(1020)),
+        (nth_mcs_level(0), nth_mcs_level(1020)),
         ("s0:c0,c1".to_owned(), "s0:c0,c1021".to_owned())
     );
-    assert_eq!(level(1021), "s0:c1,c2");
-    let last = CATEGORIES * (CATEGORIES - 1) / 2 - 1;
-    assert_eq!(level(last), "s0:c1020,c1021");
+    assert_eq!(nth_mcs_level(1021), "s0:c1,c2");
+    let last = MCS_CATEGORY_COUNT * (MCS_CATEGORY_COUNT - 1) / 2 - 1;
+    assert_eq!(nth_mcs_level(last), "s0:c1020,c1021");
     let mut taken = BTreeSet::new();
     for _ in 0..300 {
         // The same container ID makes every search start at the same level.
-        assert!(taken.insert(free_level("ffffffff00", &taken).unwrap()));
+        assert!(taken.insert(find_unused_mcs_level("ffffffff00", &taken).unwrap()));
     }
-    let all_levels = (0..=last).map(level).collect::<BTreeSet<_>>();
+    let all_levels = (0..=last).map(nth_mcs_level).collect::<BTreeSet<_>>();
     assert_eq!(u32::try_from(all_levels.len()).unwrap(), last + 1);
-    assert_eq!(free_level("ffffffff00", &all_levels), None);
-    assert_eq!(free_level("short", &BTreeSet::new()), Some("s0:c0,c1".to_owned()));
+    assert_eq!(find_unused_mcs_level("ffffffff00", &all_levels), None);
+    assert_eq!(
+        find_unused_mcs_level("short", &BTreeSet::new()),
+        Some("s0:c0,c1".to_owned())
+    );
 }
 
 #[test]

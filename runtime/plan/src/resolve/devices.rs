@@ -2,7 +2,7 @@
 
 use berth_wire::docker::{DeviceMapping, HostConfig};
 
-use super::mounts::clean;
+use super::mounts::normalize_absolute_path;
 use crate::error::PlanError;
 use crate::spec::DeviceRequest;
 use crate::step::{DeviceKind, DeviceRule};
@@ -20,7 +20,7 @@ pub(super) fn device_requests(host: &HostConfig) -> Result<Vec<DeviceRequest>, P
 
 fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
     let path = |text: &str| {
-        clean(text).ok_or_else(|| PlanError::Invalid {
+        normalize_absolute_path(text).ok_or_else(|| PlanError::Invalid {
             option: "device path",
             value: text.to_owned(),
             reason: "the path is not absolute",
@@ -62,20 +62,20 @@ fn parse_access(text: &str) -> Option<(bool, bool, bool)> {
     (read || write || mknod).then_some((read, write, mknod))
 }
 
-pub(super) fn rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
+pub(super) fn resolve_device_rules(host: &HostConfig) -> Result<Vec<DeviceRule>, PlanError> {
     let requested = host.device_cgroup_rules.as_deref().unwrap_or_default();
     if requested.len() > MAX_DEVICES {
         return Err(PlanError::Limit("too many device rules: the limit is 128"));
     }
     let mut rules = Vec::new();
     for text in requested {
-        rules.extend(rule(text).ok_or_else(|| PlanError::DeviceRule(text.clone()))?);
+        rules.extend(parse_device_rule(text).ok_or_else(|| PlanError::DeviceRule(text.clone()))?);
     }
     Ok(rules)
 }
 
 /// Parses a device cgroup rule such as `c 1:3 rwm`. `a` means both device types, `*` any number.
-fn rule(text: &str) -> Option<Vec<DeviceRule>> {
+fn parse_device_rule(text: &str) -> Option<Vec<DeviceRule>> {
     let fields: Vec<&str> = text.split(' ').collect();
     let [kind, numbers, access] = fields.as_slice() else {
         return None;

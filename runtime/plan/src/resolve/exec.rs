@@ -2,7 +2,7 @@
 
 use berth_wire::docker::{ExecConfig, ExecStart};
 
-use super::mounts::clean;
+use super::mounts::normalize_absolute_path;
 use super::{process, terminal_size};
 use crate::error::PlanError;
 use crate::spec::{ExecSpec, Spec};
@@ -22,7 +22,7 @@ pub fn resolve_exec(config: &ExecConfig, start: &ExecStart, id: &str, spec: &Spe
     process::reject_nul_in_all("User", std::slice::from_ref(&config.user))?;
     let working_dir = match config.working_dir.as_str() {
         "" => None,
-        path => Some(clean(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))?),
+        path => Some(normalize_absolute_path(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))?),
     };
     let size = start.console_size.as_ref().or(config.console_size.as_ref());
     Ok(ExecSpec {

@@ -19,14 +19,18 @@ pub(super) fn resolve(
     let Some(selinux) = &features.selinux else {
         return Ok(None);
     };
-    let options = options(host, shared, context)?;
-    lsm::labels(selinux, &options, || lsm::free_level(id, &context.levels))
+    let options = label_options(host, shared, context)?;
+    lsm::labels(selinux, &options, || lsm::find_unused_mcs_level(id, &context.levels))
 }
 
 /// Returns the `label=` security options. By default, a container that shares another's PID or IPC namespace
 /// takes its label to get access. Sharing the host's disables labeling, since no container label may access
 /// those.
-fn options(host: &HostConfig, shared: &NamespaceModes, context: &ResolveContext) -> Result<Vec<String>, PlanError> {
+fn label_options(
+    host: &HostConfig,
+    shared: &NamespaceModes,
+    context: &ResolveContext,
+) -> Result<Vec<String>, PlanError> {
     let requested = host.security_opt.iter().flatten();
     let requested: Vec<String> = requested
         .filter_map(|option| option.strip_prefix("label=").or_else(|| option.strip_prefix("label:")))

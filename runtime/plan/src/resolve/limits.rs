@@ -32,7 +32,7 @@ const MAX_CGROUP_PARENT: usize = 512;
 const MAX_CGROUP_NAME: usize = 255;
 
 /// Ulimit names and their `RLIMIT_*` numbers.
-const RESOURCES: [(&str, u32); 15] = [
+const RLIMIT_RESOURCES: [(&str, u32); 15] = [
     ("cpu", 0),
     ("fsize", 1),
     ("data", 2),
@@ -51,12 +51,12 @@ const RESOURCES: [(&str, u32); 15] = [
 ];
 
 pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
-    let memory = bytes(host.memory)?;
+    let memory = optional_byte_limit(host.memory)?;
     if memory.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum memory limit allowed is 6MB"));
     }
     // Kernel memory limits no longer exist. A valid value is ignored and the client gets a warning.
-    if bytes(host.kernel_memory)?.is_some_and(|memory| memory < MIN_MEMORY) {
+    if optional_byte_limit(host.kernel_memory)?.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum kernel memory limit allowed is 6MB"));
     }
     let swappiness = match host.memory_swappiness {
@@ -72,12 +72,12 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
     };
     Ok(Limits {
         memory,
-        memory_and_swap: swap(host.memory_swap, memory, features)?,
-        memory_reservation: reservation(host.memory_reservation, memory)?,
+        memory_and_swap: resolve_swap_limit(host.memory_swap, memory, features)?,
+        memory_reservation: resolve_memory_reservation(host.memory_reservation, memory)?,
         swappiness,
         oom_kill_disable: host.oom_kill_disable == Some(true),
-        cpu_shares: shares(host.cpu_shares)?,
-        cpu_quota: quota(host, features)?,
+        cpu_shares: resolve_cpu_shares(host.cpu_shares)?,
+        cpu_quota: resolve_cpu_quota(host, features)?,
         cpuset_cpus: cpuset("cpus", &host.cpuset_cpus, &features.cpu_list)?,
         cpuset_mems: cpuset("mems", &host.cpuset_mems, &features.node_list)?,
         io_weight: io_weight(host.blkio_weight, features)?,
@@ -90,7 +90,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
 }
 
 /// The memory+swap limit, which defaults to twice the memory limit.
-fn swap(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<Option<u64>, PlanError> {
+fn resolve_swap_limit(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<Option<u64>, PlanError> {
     let total = match (requested, memory) {
         (-1, _) | (0, None) => return Ok(None),
         (0, Some(memory)) => {
@@ -118,8 +118,8 @@ fn swap(requested: i64, memory: Option<u64>, features: &HostFeatures) -> Result<
     Ok(Some(total))
 }
 
-fn reservation(requested: i64, memory: Option<u64>) -> Result<Option<u64>, PlanError> {
-    let Some(reservation) = bytes(requested)? else {
+fn resolve_memory_reservation(requested: i64, memory: Option<u64>) -> Result<Option<u64>, PlanError> {
+    let Some(reservation) = optional_byte_limit(requested)? else {
         return Ok(None);
     };
     if reservation < MIN_MEMORY {
@@ -133,7 +133,7 @@ fn reservation(requested: i64, memory: Option<u64>) -> Result<Option<u64>, PlanE
     Ok(Some(reservation))
 }
 
-fn bytes(requested: i64) -> Result<Option<u64>, PlanError> {
+fn optional_byte_limit(requested: i64) -> Result<Option<u64>, PlanError> {
     match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(bytes) => Ok(Some(bytes)),
@@ -141,7 +141,7 @@ fn bytes(requested: i64) -> Result<Option<u64>, PlanError> {
     }
 }
 
-fn shares(requested: i64) -> Result<Option<u64>, PlanError> {
+fn resolve_cpu_shares(requested: i64) -> Result<Option<u64>, PlanError> {
     match u64::try_from(requested) {
         Ok(0) => Ok(None),
         Ok(shares) if (2..=MAX_SHARES).contains(&shares) => Ok(Some(shares)),
@@ -158,9 +158,9 @@ fn io_weight(requested: u16, features: &HostFeatures) -> Result<Option<(IoWeight
     }
 }
 
-fn quota(host: &HostConfig, features: &HostFeatures) -> Result<Option<CpuQuota>, PlanError> {
+fn resolve_cpu_quota(host: &HostConfig, features: &HostFeatures) -> Result<Option<CpuQuota>, PlanError> {
     if host.nano_cpus != 0 {
-        return cpus(host, features).map(Some);
+        return quota_from_nano_cpus(host, features).map(Some);
     }
     if host.cpu_period == 0 && host.cpu_quota <= 0 {
         return Ok(None);
@@ -182,7 +182,7 @@ fn quota(host: &HostConfig, features: &HostFeatures) -> Result<Option<CpuQuota>,
     Ok(Some(CpuQuota { quota, period }))
 }
 
-fn cpus(host: &HostConfig, features: &HostFeatures) -> Result<CpuQuota, PlanError> {
+fn quota_from_nano_cpus(host: &HostConfig, features: &HostFeatures) -> Result<CpuQuota, PlanError> {
     if host.cpu_period != 0 {
         return Err(PlanError::Limit(
             "Conflicting options: Nano CPUs and CPU Period cannot both be set",
@@ -258,7 +258,7 @@ pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
     // For duplicate names the last wins, as with `--ulimit`.
     let mut limits = std::collections::BTreeMap::new();
     for Ulimit { name, soft, hard } in requested {
-        let known = RESOURCES.iter().find(|(known, _)| known == name);
+        let known = RLIMIT_RESOURCES.iter().find(|(known, _)| known == name);
         let (_, resource) = known.ok_or_else(|| PlanError::UlimitType(name.clone()))?;
         let limit = Rlimit {
             resource: *resource,

@@ -18,7 +18,7 @@ const LOCAL_DRIVER_LIMITS: LogLimit = LogLimit {
 };
 
 /// Log options that attach container metadata to messages.
-const ATTRIBUTES: [&str; 5] = ["env", "env-regex", "labels", "labels-regex", "tag"];
+const METADATA_OPTIONS: [&str; 5] = ["env", "env-regex", "labels", "labels-regex", "tag"];
 
 /// Options specific to the syslog driver.
 const SYSLOG_OPTIONS: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
@@ -88,7 +88,7 @@ fn rotation_limit(
             "mode" => return Err(invalid("neither blocking nor non-blocking")),
             "max-buffer-size" if parse_size(value).is_some() => {}
             "max-buffer-size" => return Err(invalid("not a size such as 1m")),
-            name if ATTRIBUTES.contains(&name) && driver != "local" => {}
+            name if METADATA_OPTIONS.contains(&name) && driver != "local" => {}
             name if SYSLOG_OPTIONS.contains(&name) && driver == "syslog" => {}
             _ => {
                 return Err(PlanError::LogOption {

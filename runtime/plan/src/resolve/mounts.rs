@@ -39,7 +39,11 @@ pub(super) fn resolve(
 ) -> Result<Vec<UserMount>, PlanError> {
     let host = &request.host_config;
     let binds = host.binds.iter().flatten().map(|text| parse_bind(text, features));
-    let listed = host.mounts.iter().flatten().map(|requested| mount(requested, features));
+    let listed = host
+        .mounts
+        .iter()
+        .flatten()
+        .map(|requested| resolve_mount(requested, features));
     let tmpfs = host.tmpfs.iter().map(|(path, options)| tmpfs(path, options));
     let mut mounts = Vec::new();
     let mut targets = BTreeSet::new();
@@ -62,7 +66,7 @@ pub(super) fn resolve(
     for text in request.config.volumes.keys().chain(image.volumes.keys()) {
         let path = validate_target(text)?;
         if targets.insert(path.clone()) {
-            mounts.push(anonymous(path));
+            mounts.push(anonymous_volume(path));
         }
     }
     if mounts.len() > MAX_MOUNTS {
@@ -72,10 +76,10 @@ pub(super) fn resolve(
 }
 
 /// An anonymous volume mounted at `target`.
-fn anonymous(target: PathBuf) -> UserMount {
+fn anonymous_volume(target: PathBuf) -> UserMount {
     UserMount {
         target,
-        flags: flags(false),
+        flags: mount_flags(false),
         source: MountSource::Volume(VolumeMount {
             name: String::new(),
             anonymous: true,
@@ -88,7 +92,7 @@ fn anonymous(target: PathBuf) -> UserMount {
 }
 
 /// Normalizes an absolute path, removing `.`, `..` and repeated slashes.
-pub(super) fn clean(text: &str) -> Option<PathBuf> {
+pub(super) fn normalize_absolute_path(text: &str) -> Option<PathBuf> {
     let path = Path::new(text);
     if !path.is_absolute() || text.contains('\0') {
         return None;
@@ -116,7 +120,7 @@ fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, 
         target: text.to_owned(),
         reason,
     };
-    let path = clean(text).ok_or_else(|| PlanError::MountPath(text.to_owned()))?;
+    let path = normalize_absolute_path(text).ok_or_else(|| PlanError::MountPath(text.to_owned()))?;
     if path == Path::new("/") {
         return Err(PlanError::MountRoot);
     }
@@ -157,15 +161,15 @@ fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanErro
         [source, destination, options] => (source, destination, *options),
         [path] if path.starts_with('/') => {
             let destination = validate_target(path).map_err(|reason| bind_error(text, "volume", reason))?;
-            return Ok(anonymous(destination));
+            return Ok(anonymous_volume(destination));
         }
         _ => return Err(PlanError::Volume(text.to_owned())),
     };
     if source.is_empty() || destination.is_empty() {
         return Err(PlanError::Volume(text.to_owned()));
     }
-    let host_path = clean(source);
-    let options = mode(options, host_path.as_deref(), features)?;
+    let host_path = normalize_absolute_path(source);
+    let options = parse_bind_mode(options, host_path.as_deref(), features)?;
     let kind = if host_path.is_some() { "bind" } else { "volume" };
     let target =
         validate_target_for(destination, host_path.as_deref()).map_err(|reason| bind_error(text, kind, reason))?;
@@ -191,7 +195,7 @@ fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanErro
     };
     Ok(UserMount {
         target,
-        flags: flags(options.read_only),
+        flags: mount_flags(options.read_only),
         source,
         relabel: options.relabel,
     })
@@ -218,7 +222,7 @@ fn default_propagation(path: &Path, features: &HostFeatures) -> Propagation {
 }
 
 /// Parses bind options, allowing each kind at most once. `host_path` is `None` for a volume.
-fn mode(text: &str, host_path: Option<&Path>, features: &HostFeatures) -> Result<BindMode, PlanError> {
+fn parse_bind_mode(text: &str, host_path: Option<&Path>, features: &HostFeatures) -> Result<BindMode, PlanError> {
     let volume = host_path.is_none();
     let mut mode = BindMode {
         read_only: false,
@@ -292,7 +296,7 @@ pub fn volume_name(text: &str) -> Result<String, PlanError> {
 }
 
 /// Converts an entry of `HostConfig.Mounts`.
-fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError> {
+fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError> {
     let invalid = |reason| PlanError::MountConfig {
         kind: mount.kind.clone(),
         reason,
@@ -300,7 +304,9 @@ fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError>
     if mount.target.is_empty() {
         return Err(invalid("field Target must not be empty"));
     }
-    let host_path = (mount.kind == "bind").then(|| clean(&mount.source)).flatten();
+    let host_path = (mount.kind == "bind")
+        .then(|| normalize_absolute_path(&mount.source))
+        .flatten();
     let destination =
         validate_target_for(&mount.target, host_path.as_deref()).map_err(|reason| mount_error(&mount.kind, reason))?;
     if !["", "default", "consistent", "cached", "delegated"].contains(&mount.consistency.as_str()) {
@@ -326,7 +332,7 @@ fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError>
     if let Some((_, reason)) = mismatched.into_iter().find(|(is_set, _)| *is_set) {
         return Err(invalid(reason));
     }
-    let mut flags = flags(mount.read_only);
+    let mut flags = mount_flags(mount.read_only);
     let source = match mount.kind.as_str() {
         "bind" if mount.source.is_empty() => return Err(invalid("field Source must not be empty")),
         "bind" => host_source(mount, features)?,
@@ -354,8 +360,8 @@ fn mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, PlanError>
 
 fn host_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
-    let path =
-        clean(&mount.source).ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
+    let path = normalize_absolute_path(&mount.source)
+        .ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
     let propagation_mode = match options.propagation.as_str() {
         "" => default_propagation(&path, features),
         name => {
@@ -462,7 +468,7 @@ fn tmpfs_option(option: &str) -> Option<MountOption> {
     is_valid.then(|| MountOption::new(key, value))
 }
 
-fn flags(read_only: bool) -> MountFlags {
+fn mount_flags(read_only: bool) -> MountFlags {
     MountFlags {
         read_only,
         ..MountFlags::default()

@@ -34,7 +34,7 @@ pub(super) fn resolve(
         let list = ports.entry((container_port, protocol)).or_default();
         for PortBinding { host_ip, host_port } in bindings.iter().flatten() {
             let (host_port, last_port) = self::host_port(host_port)?;
-            for host_ip in addresses(host_ip)? {
+            for host_ip in parse_host_ips(host_ip)? {
                 list.push(PublishedPort {
                     container_port,
                     protocol,
@@ -139,13 +139,13 @@ fn parse_port_range(option: &'static str, text: &str) -> Result<Vec<(u16, Protoc
         _ => return Err(invalid("the protocol is neither tcp nor udp")),
     };
     let (from, to) = ports.split_once('-').unwrap_or((ports, ports));
-    match (number(from), number(to)) {
+    match (parse_port_number(from), parse_port_number(to)) {
         (Some(from), Some(to)) if 0 < from && from <= to => Ok((from..=to).map(|port| (port, protocol)).collect()),
         _ => Err(invalid("not a port from 1 to 65535")),
     }
 }
 
-fn number(text: &str) -> Option<u16> {
+fn parse_port_number(text: &str) -> Option<u16> {
     text.bytes()
         .all(|byte| byte.is_ascii_digit())
         .then(|| text.parse().ok())?
@@ -157,10 +157,10 @@ fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
         return Ok((0, 0));
     }
     let ports = match text.split_once('-') {
-        Some((first, last)) => number(first)
-            .zip(number(last))
+        Some((first, last)) => parse_port_number(first)
+            .zip(parse_port_number(last))
             .filter(|(first, last)| 0 < *first && first <= last),
-        None => number(text).map(|port| (port, 0)),
+        None => parse_port_number(text).map(|port| (port, 0)),
     };
     ports.ok_or_else(|| PlanError::Invalid {
         option: "HostPort",
@@ -172,7 +172,7 @@ fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
 /// The wildcard addresses used when a binding has no `HostIp`.
 const WILDCARD_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
 
-fn addresses(text: &str) -> Result<Vec<IpAddr>, PlanError> {
+fn parse_host_ips(text: &str) -> Result<Vec<IpAddr>, PlanError> {
     if text.is_empty() {
         return Ok(WILDCARD_ADDRESSES.to_vec());
     }

@@ -7,7 +7,7 @@ use berth_wire::docker::{ContainerConfig, ImageConfig, Words};
 use berth_wire::signal;
 
 use super::HOSTNAME_DIGITS;
-use super::mounts::clean;
+use super::mounts::normalize_absolute_path;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::{Ipc, Network};
@@ -98,7 +98,7 @@ pub(super) fn working_dir(config: &ContainerConfig, image: &ImageConfig) -> Resu
         ("", "") => "/",
         ("", path) | (path, _) => path,
     };
-    clean(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))
+    normalize_absolute_path(path).ok_or_else(|| PlanError::WorkingDirectory(path.to_owned()))
 }
 
 /// The requested hostname. Defaults to the short container ID, or to the host's name on the host network.

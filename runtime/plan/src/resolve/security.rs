@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use berth_wire::docker::{HostConfig, Words};
 
-use super::mounts::clean;
+use super::mounts::normalize_absolute_path;
 use crate::capabilities;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
@@ -96,7 +96,7 @@ fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError>
     if profile != lsm::UNCONFINED && features.apparmor.is_none() {
         return Err(PlanError::Unsupported("an AppArmor profile on a host without AppArmor"));
     }
-    lsm::profile(Some(profile), false, features)?;
+    lsm::select_apparmor_profile(Some(profile), false, features)?;
     Ok(profile.to_owned())
 }
 
@@ -119,7 +119,7 @@ pub(super) fn masked_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError>
     if host.privileged {
         return Ok(Vec::new());
     }
-    let mut paths = paths(host.masked_paths.as_deref(), &MASKED_PATHS)?;
+    let mut paths = paths_or_default(host.masked_paths.as_deref(), &MASKED_PATHS)?;
     let power = PathBuf::from(POWERCAP_PATH);
     if !paths.is_empty() && !paths.contains(&power) {
         paths.push(power);
@@ -131,12 +131,12 @@ pub(super) fn readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanErro
     if host.privileged {
         return Ok(Vec::new());
     }
-    paths(host.readonly_paths.as_deref(), &READ_ONLY_PATHS)
+    paths_or_default(host.readonly_paths.as_deref(), &READ_ONLY_PATHS)
 }
 
 /// An explicit list replaces the defaults. An empty list restricts nothing, which is how clients send
 /// `systempaths=unconfined`.
-fn paths(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
+fn paths_or_default(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
     let Some(requested) = requested else {
         return Ok(default.iter().map(PathBuf::from).collect());
     };
@@ -145,11 +145,13 @@ fn paths(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>,
     }
     let is_proc_or_sys = |path: &PathBuf| path.starts_with("/proc") || path.starts_with("/sys");
     let validate = |text: &String| {
-        clean(text).filter(is_proc_or_sys).ok_or_else(|| PlanError::Invalid {
-            option: "MaskedPaths or ReadonlyPaths",
-            value: text.clone(),
-            reason: "only paths below /proc and /sys can be hidden or made read-only",
-        })
+        normalize_absolute_path(text)
+            .filter(is_proc_or_sys)
+            .ok_or_else(|| PlanError::Invalid {
+                option: "MaskedPaths or ReadonlyPaths",
+                value: text.clone(),
+                reason: "only paths below /proc and /sys can be hidden or made read-only",
+            })
     };
     requested.iter().map(validate).collect()
 }

@@ -200,7 +200,11 @@ fn paths_are_cleaned() {
         ("a", None),
         ("/a\0", None),
     ] {
-        assert_eq!(mounts::clean(text), expected.map(PathBuf::from), "{text:?}");
+        assert_eq!(
+            mounts::normalize_absolute_path(text),
+            expected.map(PathBuf::from),
+            "{text:?}"
+        );
     }
 }
 

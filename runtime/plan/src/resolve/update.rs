@@ -16,6 +16,6 @@ use crate::spec::Limits;
 pub fn resolve_update(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
     validation::check_update(host, features)?;
     let limits = limits::resolve(host, features)?;
-    cgroup::check(&limits, &features.cgroup)?;
+    cgroup::check_controllers(&limits, &features.cgroup)?;
     Ok(limits)
 }

@@ -7,11 +7,11 @@ use crate::host_features::HostFeatures;
 
 pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<(), PlanError> {
     let (config, host) = (&request.config, &request.host_config);
-    let requested = container_options(config)
+    let requested = unsupported_container_options(config)
         .into_iter()
-        .chain(privileges(host))
-        .chain(host_options(host))
-        .chain(resources(host, features));
+        .chain(unsupported_privilege_options(host))
+        .chain(unsupported_host_options(host))
+        .chain(unsupported_resource_options(host, features));
     for (requested, name) in requested {
         if requested {
             return Err(PlanError::Unsupported(name));
@@ -31,8 +31,8 @@ pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<
             });
         }
     }
-    restart_policy(host)?;
-    health_check(config)?;
+    validate_restart_policy(host)?;
+    validate_health_check(config)?;
     check_network_conflicts(request)
 }
 
@@ -42,7 +42,7 @@ const RUNTIMES: [&str; 4] = ["", "berth", "runc", "io.containerd.runc.v2"];
 /// Docker's minimum health check interval or timeout, in nanoseconds.
 const MIN_HEALTH_DURATION_NANOS: i64 = 1_000_000;
 
-fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
+fn validate_health_check(config: &ContainerConfig) -> Result<(), PlanError> {
     let Some(health) = &config.healthcheck else {
         return Ok(());
     };
@@ -78,12 +78,14 @@ fn health_check(config: &ContainerConfig) -> Result<(), PlanError> {
 
 /// Validates the options that a container update can change.
 pub(super) fn check_update(host: &HostConfig, features: &HostFeatures) -> Result<(), PlanError> {
-    let unsupported = resources(host, features).into_iter().find(|(requested, _)| *requested);
+    let unsupported = unsupported_resource_options(host, features)
+        .into_iter()
+        .find(|(requested, _)| *requested);
     unsupported.map_or(Ok(()), |(_, name)| Err(PlanError::Unsupported(name)))?;
-    restart_policy(host)
+    validate_restart_policy(host)
 }
 
-fn restart_policy(host: &HostConfig) -> Result<(), PlanError> {
+fn validate_restart_policy(host: &HostConfig) -> Result<(), PlanError> {
     let policy = &host.restart_policy;
     let restarts = match policy.name.as_str() {
         "" | "no" => false,
@@ -108,7 +110,7 @@ fn restart_policy(host: &HostConfig) -> Result<(), PlanError> {
     Ok(())
 }
 
-fn container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
+fn unsupported_container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
     // Other network options are validated by the engine's network code.
     vec![(
         config.network_disabled && !config.mac_address.is_empty(),
@@ -116,21 +118,21 @@ fn container_options(config: &ContainerConfig) -> Vec<(bool, &'static str)> {
     )]
 }
 
-fn privileges(host: &HostConfig) -> Vec<(bool, &'static str)> {
+fn unsupported_privilege_options(host: &HostConfig) -> Vec<(bool, &'static str)> {
     vec![(
         is_non_empty(host.device_requests.as_ref()),
         "device requests (DeviceRequests)",
     )]
 }
 
-fn host_options(host: &HostConfig) -> Vec<(bool, &'static str)> {
+fn unsupported_host_options(host: &HostConfig) -> Vec<(bool, &'static str)> {
     vec![
         (!host.storage_opt.is_empty(), "storage options (StorageOpt)"),
         (!host.cgroup.is_empty(), "the cgroup of another container (Cgroup)"),
     ]
 }
 
-fn resources(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static str)> {
+fn unsupported_resource_options(host: &HostConfig, features: &HostFeatures) -> Vec<(bool, &'static str)> {
     let throttled = [
         &host.blkio_device_read_bps,
         &host.blkio_device_write_bps,

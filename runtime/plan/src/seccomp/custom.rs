@@ -113,7 +113,7 @@ impl Profile {
     }
 
     /// Whether the profile permits syscalls through this ABI.
-    pub(super) fn covers(&self, table: &SyscallTable) -> bool {
+    pub(super) fn covers_abi(&self, table: &SyscallTable) -> bool {
         let native = table.names.first().copied().unwrap_or_default();
         let lists = |name: &&str| {
             let plain = self.architectures.iter().flatten().any(|own| own == name);
@@ -134,7 +134,12 @@ impl Profile {
     }
 
     /// The syscalls explicitly denied by a default-allow profile.
-    pub(super) fn forbidden(&self, table: &SyscallTable, capabilities: u64, features: &HostFeatures) -> BTreeSet<&str> {
+    pub(super) fn denied_syscalls(
+        &self,
+        table: &SyscallTable,
+        capabilities: u64,
+        features: &HostFeatures,
+    ) -> BTreeSet<&str> {
         let forbids =
             |return_value: Result<u32, PlanError>| return_value.is_ok_and(|return_value| !allows_syscall(return_value));
         if forbids(self.default_return_value()) {
@@ -198,7 +203,7 @@ impl SyscallRule {
     }
 
     fn applies(&self, table: &SyscallTable, capabilities: u64, features: &HostFeatures) -> bool {
-        let held = |name: &String| capabilities::bit(name).is_some_and(|bit| capabilities & bit != 0);
+        let held = |name: &String| capabilities::capability_bit(name).is_some_and(|bit| capabilities & bit != 0);
         let matches_arch = |name: &String| table.profile_arches.contains(&name.as_str());
         let meets_min_kernel = |text: &String| kernel_version(text) <= kernel_version(&features.kernel_release);
         let included = self.includes.as_ref().is_none_or(|filter| {

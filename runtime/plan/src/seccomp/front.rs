@@ -168,7 +168,7 @@ pub fn front_filter(architecture: Architecture) -> Vec<u64> {
         set(name, Action::Return(KILL_PROCESS));
     }
     for (name, choices) in conditional_syscalls() {
-        set(name, any_of(choices));
+        set(name, allow_if_any_matches(choices));
     }
     let missing = |number: u32| {
         let is_newer = (NEWEST_KNOWN_SYSCALL + 1..X32_SYSCALL_BASE).contains(&number);
@@ -224,7 +224,7 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     ]
 }
 
-fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
+fn allow_if_any_matches(choices: Vec<Vec<Comparison>>) -> Action {
     let rule = |comparisons| Rule {
         comparisons,
         return_value: ALLOW,
@@ -237,7 +237,7 @@ fn any_of(choices: Vec<Vec<Comparison>>) -> Action {
 
 /// All syscall names that this filter mentions.
 #[cfg(test)]
-pub(super) fn names() -> Vec<&'static str> {
+pub(super) fn syscall_names() -> Vec<&'static str> {
     let conditions = conditional_syscalls().into_iter().map(|(name, _)| name);
     ALLOWED.into_iter().chain(FATAL_SYSCALLS).chain(conditions).collect()
 }

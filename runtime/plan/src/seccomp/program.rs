@@ -105,7 +105,7 @@ impl Comparison {
     }
 
     /// Emits BPF that falls through on a match and otherwise skips `miss` further instructions.
-    fn code(&self, miss: usize) -> Option<Vec<u64>> {
+    fn emit_bpf(&self, miss: usize) -> Option<Vec<u64>> {
         let halves = |number: u64| {
             let (high, low) = (number >> 32, number & u64::from(u32::MAX));
             (
@@ -126,7 +126,7 @@ impl Comparison {
         let tail = [
             statement(LOAD_WORD, offset),
             statement(AND, low_mask),
-            condition(low_test, low, short(yes)?, short(no)?),
+            encode_instruction(low_test, low, short(yes)?, short(no)?),
         ];
         let tail_len = tail.len();
         let mut code = vec![
@@ -134,11 +134,11 @@ impl Comparison {
             statement(AND, high_mask),
         ];
         if self.order == ComparisonOp::Equal {
-            code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
+            code.push(encode_instruction(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         } else {
             // The high 32 bits decide the result unless they are equal.
-            code.push(condition(JUMP_IF_GREATER, high, short(tail_len + 1 + yes)?, 0));
-            code.push(condition(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
+            code.push(encode_instruction(JUMP_IF_GREATER, high, short(tail_len + 1 + yes)?, 0));
+            code.push(encode_instruction(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         }
         code.extend(tail);
         Some(code)
@@ -180,8 +180,8 @@ pub(crate) fn compile_with(
 ) -> Vec<u64> {
     let mut program = vec![statement(LOAD_WORD, ARCH_OFFSET)];
     for (audit, actions) in parts {
-        let tree = tree(&ranges(actions, missing, newest_known));
-        program.push(condition(JUMP_IF_EQUAL, *audit, 1, 0));
+        let tree = emit_search_tree(&merge_syscall_ranges(actions, missing, newest_known));
+        program.push(encode_instruction(JUMP_IF_EQUAL, *audit, 1, 0));
         program.push(jump(tree.len() + 1));
         program.push(statement(LOAD_WORD, NR_OFFSET));
         program.extend(tree);
@@ -191,7 +191,11 @@ pub(crate) fn compile_with(
 }
 
 /// Merges syscall numbers into ranges, returning each range's first number and action.
-fn ranges(actions: &BTreeMap<u32, Action>, missing: &dyn Fn(u32) -> Action, newest_known: u32) -> Vec<(u32, Action)> {
+fn merge_syscall_ranges(
+    actions: &BTreeMap<u32, Action>,
+    missing: &dyn Fn(u32) -> Action,
+    newest_known: u32,
+) -> Vec<(u32, Action)> {
     let mut starts = actions.clone();
     let successors = actions.keys().filter_map(|number| number.checked_add(1));
     for number in successors.chain([0, newest_known + 1, X32_SYSCALL_BASE]) {
@@ -203,21 +207,21 @@ fn ranges(actions: &BTreeMap<u32, Action>, missing: &dyn Fn(u32) -> Action, newe
 }
 
 /// Emits a binary search for the range that contains the loaded syscall number.
-fn tree(ranges: &[(u32, Action)]) -> Vec<u64> {
+fn emit_search_tree(ranges: &[(u32, Action)]) -> Vec<u64> {
     let middle = ranges.len() / 2;
     let (lower, upper) = ranges.split_at(middle);
     let Some((first_of_upper, action)) = upper.first() else {
         return fail(EPERM);
     };
     if lower.is_empty() {
-        return leaf(action);
+        return emit_action(action);
     }
-    let (lower, upper) = (tree(lower), tree(upper));
+    let (lower, upper) = (emit_search_tree(lower), emit_search_tree(upper));
     let mut program = Vec::with_capacity(lower.len() + upper.len() + 2);
     match u8::try_from(lower.len()) {
-        Ok(length) => program.push(condition(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, length, 0)),
+        Ok(length) => program.push(encode_instruction(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, length, 0)),
         Err(_) => {
-            program.push(condition(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, 0, 1));
+            program.push(encode_instruction(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, 0, 1));
             program.push(jump(lower.len()));
         }
     }
@@ -226,18 +230,18 @@ fn tree(ranges: &[(u32, Action)]) -> Vec<u64> {
     program
 }
 
-fn leaf(action: &Action) -> Vec<u64> {
+fn emit_action(action: &Action) -> Vec<u64> {
     match action {
         Action::Allow => allow(),
         Action::Fail(errno) => fail(*errno),
         Action::Check { argument, test } => {
             let mut program = vec![statement(LOAD_WORD, ARGS_OFFSET + ARGUMENT_SIZE * argument)];
-            program.extend(check(test));
+            program.extend(emit_argument_test(test));
             program
         }
         Action::Return(return_value) => vec![statement(RETURN, *return_value)],
         Action::Rules { rules, otherwise } => {
-            let mut program: Vec<u64> = rules.iter().flat_map(rule).collect();
+            let mut program: Vec<u64> = rules.iter().flat_map(emit_rule).collect();
             program.push(statement(RETURN, *otherwise));
             program
         }
@@ -246,11 +250,11 @@ fn leaf(action: &Action) -> Vec<u64> {
 
 /// Emits BPF that returns the rule's value or falls through. It is built backwards, so that each comparison
 /// knows its jump distance.
-fn rule(rule: &Rule) -> Vec<u64> {
+fn emit_rule(rule: &Rule) -> Vec<u64> {
     let mut program = vec![statement(RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
         // Six comparisons of six instructions fit an 8-bit jump, but repeated tests of one argument may not.
-        let Some(mut code) = comparison.code(program.len()) else {
+        let Some(mut code) = comparison.emit_bpf(program.len()) else {
             return vec![statement(RETURN, KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
         code.append(&mut program);
@@ -262,9 +266,9 @@ fn rule(rule: &Rule) -> Vec<u64> {
 /// A length above the kernel's limit, used to make the caller reject the program.
 const OVERSIZED_PROGRAM_LEN: usize = 5000;
 
-fn check(test: &ArgumentTest) -> Vec<u64> {
+fn emit_argument_test(test: &ArgumentTest) -> Vec<u64> {
     let any_of = |values: &[u32], found: Vec<u64>, otherwise: Vec<u64>| {
-        let one = |value: &u32| [vec![condition(JUMP_IF_EQUAL, *value, 0, 1)], found.clone()].concat();
+        let one = |value: &u32| [vec![encode_instruction(JUMP_IF_EQUAL, *value, 0, 1)], found.clone()].concat();
         let mut program: Vec<u64> = values.iter().flat_map(one).collect();
         program.extend(otherwise);
         program
@@ -273,7 +277,7 @@ fn check(test: &ArgumentTest) -> Vec<u64> {
         ArgumentTest::In { values } => any_of(values, allow(), fail(EPERM)),
         ArgumentTest::NotIn { values } => any_of(values, fail(EPERM), allow()),
         ArgumentTest::MaskZero { mask } => {
-            let mut program = vec![condition(JUMP_IF_BITS, *mask, 0, 1)];
+            let mut program = vec![encode_instruction(JUMP_IF_BITS, *mask, 0, 1)];
             program.extend(fail(EPERM));
             program.extend(allow());
             program
@@ -292,7 +296,7 @@ fn fail(errno: u16) -> Vec<u64> {
 }
 
 fn statement(code: u16, k: u32) -> u64 {
-    condition(code, k, 0, 0)
+    encode_instruction(code, k, 0, 0)
 }
 
 /// An unconditional forward jump. Any program long enough to overflow the offset is rejected for exceeding
@@ -301,6 +305,6 @@ fn jump(distance: usize) -> u64 {
     statement(JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
 }
 
-fn condition(code: u16, k: u32, if_true: u8, if_false: u8) -> u64 {
+fn encode_instruction(code: u16, k: u32, if_true: u8, if_false: u8) -> u64 {
     u64::from(code) | u64::from(if_true) << 16 | u64::from(if_false) << 24 | u64::from(k) << 32
 }

@@ -311,7 +311,7 @@ fn syscall_tables_and_profile_are_consistent() {
         assert_eq!(numbers[&NEWEST_KNOWN_SYSCALL], "file_setattr");
     }
     for capability in DEFAULT_PROFILE.allow_with_cap.keys() {
-        assert!(capabilities::bit(capability).is_some(), "{capability}");
+        assert!(capabilities::capability_bit(capability).is_some(), "{capability}");
     }
 }
 

@@ -22,10 +22,13 @@ pub struct Endpoint {
     /// The container's MAC address.
     pub mac: [u8; 6],
     /// The interface name inside the container.
-    #[serde(default = "first_interface", skip_serializing_if = "is_first")]
+    #[serde(
+        default = "default_interface_name",
+        skip_serializing_if = "is_default_interface_name"
+    )]
     pub interface: String,
     /// Whether this endpoint's gateway is the default route.
-    #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
+    #[serde(default = "default_true", skip_serializing_if = "Clone::clone")]
     pub routed: bool,
     /// Whether the endpoint is isolated from other ports of the bridge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -57,15 +60,15 @@ pub struct Endpoint6 {
     pub gateway: Ipv6Addr,
 }
 
-fn first_interface() -> String {
+fn default_interface_name() -> String {
     "eth0".to_owned()
 }
 
-fn is_first(name: &str) -> bool {
-    name == first_interface()
+fn is_default_interface_name(name: &str) -> bool {
+    name == default_interface_name()
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 

@@ -5,7 +5,7 @@ use serde::Serializer;
 use super::{HostStep, Namespace, Plan, StageStep};
 
 /// Serializes only the steps that can be undone, so that older keepers and engines need not understand the others.
-pub(super) fn undoable<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_undoable_steps<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))
 }

@@ -18,7 +18,7 @@ use crate::writes::TransactionBuilder;
 
 impl Agent<'_> {
     fn write_handover_progress(&self, id: &str, container: &Container, is_stopped: bool) -> TransactionBuilder {
-        let (key, mut writes) = (keys::container(id, "handover"), self.writes());
+        let (key, mut writes) = (keys::container(id, "handover"), self.new_transaction());
         writes
             .if_unchanged(id, container)
             .if_key_unchanged(key.clone(), container.handover.as_ref());
@@ -34,7 +34,7 @@ impl Agent<'_> {
             ..Report::clone(container.report.as_ref()?)
         };
         let plan = container.aborted_plan("its move was aborted: it had ended".to_owned());
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes
             .revert_placement(id, container, &plan)
             .set(keys::container(id, "report"), &report);
@@ -61,9 +61,11 @@ impl Agent<'_> {
         };
         let is_stopping = |(id, other): (&str, &Container)| {
             let stopped_for = local.instances.get(id).and_then(|instance| instance.stopped_for);
-            other.is_old_stopped() || stopped_for == other.placement.as_ref().map(|placement| placement.index)
+            other.is_old_instance_stopped() || stopped_for == other.placement.as_ref().map(|placement| placement.index)
         };
-        if state.moving_with(container).any(has_exited) && !state.moving_with(container).any(is_stopping) {
+        if state.containers_in_same_move(container).any(has_exited)
+            && !state.containers_in_same_move(container).any(is_stopping)
+        {
             return self.revert_exited(id, container, instance.filter(|_| has_exited((id, container)))?);
         }
         let is_created = |(_, other): (&str, &Container)| {
@@ -71,7 +73,7 @@ impl Agent<'_> {
                 && (other.handover.is_some() || other.is_claimed())
                 && other.failed().is_none()
         };
-        if container.is_old_stopped() || !state.moving_with(container).all(is_created) {
+        if container.is_old_instance_stopped() || !state.containers_in_same_move(container).all(is_created) {
             return None;
         }
         // A client may have restarted the container.
@@ -94,7 +96,7 @@ impl Agent<'_> {
     ) -> Option<ReconcileStep> {
         let (placement, old) = (container.placement.as_ref()?, container.report.as_ref()?);
         let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
-        let group: Vec<(&str, &Container)> = state.moving_with(container).filter(is_incoming).collect();
+        let group: Vec<(&str, &Container)> = state.containers_in_same_move(container).filter(is_incoming).collect();
         let instance = local.instances.get(id);
         // The scheduler takes a reported failure to mean that no new instance runs.
         if let Some(failure) = local.failure(id, container) {
@@ -125,13 +127,13 @@ impl Agent<'_> {
                 self.write_handover_progress(id, container, false).build(),
             ));
         }
-        if !container.is_old_stopped() {
+        if !container.is_old_instance_stopped() {
             let host = &old.placement.host;
             let is_gone = state.is_lost(host) && !state.registrations.contains_key(host);
             let mut writes = is_gone.then(|| self.write_handover_progress(id, container, true))?;
             return Some(ReconcileStep::Write(writes.if_lost_and_unregistered(host).build()));
         }
-        if !group.iter().all(|(_, other)| other.is_old_stopped()) {
+        if !group.iter().all(|(_, other)| other.is_old_instance_stopped()) {
             return None;
         }
         if local.needs_start(id, container) {
@@ -154,7 +156,7 @@ impl Agent<'_> {
             is_created: true,
             observed: Some(observed),
         };
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes
             .if_unchanged(id, container)
             .evict_reported(id, old)

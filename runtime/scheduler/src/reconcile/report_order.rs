@@ -6,7 +6,7 @@ use crate::documents::{ContainerStatus, LocalResource, RunState};
 use crate::state::{Container, State};
 
 /// Whether the report of another container on the same host has to be written before `observed`.
-pub(super) fn must_wait(
+pub(super) fn must_defer_report(
     state: &State,
     local: &LocalState,
     (id, container): (&str, &Container),

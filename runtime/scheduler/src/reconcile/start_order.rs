@@ -46,7 +46,7 @@ fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, 
 }
 
 /// Whether a container transitively depends on `target`. Hand-written labels can form a cycle.
-fn waits_for<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
+fn depends_transitively_on<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
     let (mut pending, mut visited) = (vec![from], BTreeSet::new());
     while let Some((id, container)) = pending.pop() {
         if visited.insert(id) {
@@ -113,7 +113,9 @@ impl Agent<'_> {
         };
         let is_met = |(other, needs_health): (Entry<'_>, bool)| {
             let is_new = other.1.observed().is_none();
-            is_new || is_started(other) && !(needs_health && is_starting(other.0)) || waits_for(state, other, id)
+            is_new
+                || is_started(other) && !(needs_health && is_starting(other.0))
+                || depends_transitively_on(state, other, id)
         };
         referenced_containers(state, container).all(is_started)
             && dependencies(state, container).into_iter().all(is_met)

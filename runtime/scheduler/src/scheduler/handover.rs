@@ -26,7 +26,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .or(state.availability_index(source))
             .unwrap_or(0);
         if let Some(stays) = self.reason_to_stay(group, since) {
-            self.drop_orders(group);
+            self.delete_move_orders(group);
             return self.keep_on_host(group, &stays);
         }
         let recent = group.members.iter().filter(|member| member.placement.index > since);
@@ -42,9 +42,9 @@ impl<'a> SchedulingRound<'a, '_> {
                 .map(|(host, error)| HostCheck::NoneOf(format!("can run it ({error})"), vec![host.as_str()])),
         );
         filters.push(HostCheck::can_fetch(state, group, since));
-        let mut choice = self.choose_for(group, filters);
+        let mut choice = self.select_host_for_group(group, filters);
         let Some(host) = choice.host else {
-            self.drop_orders(group);
+            self.delete_move_orders(group);
             return self.keep_on_host(group, &choice.rejection());
         };
         self.mark_moving(group);
@@ -131,7 +131,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .filter_map(|member| Some((member, self.reason_to_abort(member)?)))
             .collect();
         for members in aborted.chunks(MAX_MOVES) {
-            let mut writes = self.writes();
+            let mut writes = self.new_transaction();
             for (member, reason) in members {
                 let (id, container, target) = (member.id, member.container, &member.placement.host);
                 let name = state.host_name(target);
@@ -139,7 +139,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 if container.failed().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
                 } else if state.is_lost(target) {
-                    writes.if_lost_and_unregistered(target).evict_staged(id, container);
+                    writes.if_lost_and_unregistered(target).evict_move_target(id, container);
                 }
                 writes.revert_placement(id, container, &plan);
             }
@@ -153,27 +153,30 @@ impl<'a> SchedulingRound<'a, '_> {
             return self.unregister(target).then(|| "that host was lost".to_owned());
         }
         let mut incoming = state
-            .moving_with(container)
+            .containers_in_same_move(container)
             .filter(|(_, other)| other.is_handing_over());
         if incoming.all(|(_, other)| other.failed().is_some()) {
             return container.failed().map(|failure| failure.message.clone());
         }
         // A large group takes several transactions, and the store may have rejected one.
         let is_incomplete = state
-            .moving_with(container)
+            .containers_in_same_move(container)
             .any(|(_, other)| other.host() != Some(target));
         // Once a member has stopped, the group waits for the target host, because the other members may be
         // about to stop.
-        let has_paused =
-            !state.is_ready(target) && state.moving_with(container).all(|(_, other)| !other.is_old_stopped());
-        (is_incomplete && !container.is_old_stopped() || has_paused).then(|| "the cluster has changed".to_owned())
+        let has_paused = !state.is_ready(target)
+            && state
+                .containers_in_same_move(container)
+                .all(|(_, other)| !other.is_old_instance_stopped());
+        (is_incomplete && !container.is_old_instance_stopped() || has_paused)
+            .then(|| "the cluster has changed".to_owned())
     }
 
     /// Whether the group's host is creating a container that will join the group.
     fn has_pending_member(&self, group: &Group<'a>) -> bool {
         let containers = self
             .ledger()
-            .account(group.current_host())
+            .host_usage(group.current_host())
             .into_iter()
             .flat_map(|account| &account.containers);
         let uncreated = containers.filter(|(_, container)| container.observed().is_none());
@@ -186,10 +189,10 @@ impl<'a> SchedulingRound<'a, '_> {
         })
     }
 
-    fn drop_orders(&mut self, group: &Group<'a>) {
+    fn delete_move_orders(&mut self, group: &Group<'a>) {
         for member in group.members.iter().filter(|member| member.container.order.is_some()) {
             let key = keys::container(member.id, "order");
-            let mut writes = self.writes();
+            let mut writes = self.new_transaction();
             self.send(
                 writes
                     .if_key_unchanged(key.clone(), member.container.order.as_ref())

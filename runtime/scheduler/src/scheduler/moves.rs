@@ -118,7 +118,7 @@ impl<'a> SchedulingRound<'a, '_> {
         if self.losses.recent.contains(current_host) {
             return;
         }
-        let mut choice = self.choose_for(group, Vec::new());
+        let mut choice = self.select_host_for_group(group, Vec::new());
         match choice.host {
             Some(host) => {
                 let origin = if state.hosts.contains_key(current_host) {
@@ -142,14 +142,14 @@ impl<'a> SchedulingRound<'a, '_> {
             .iter()
             .filter(|member| member.placement.host == current_host)
         {
-            let mut writes = self.writes();
-            writes.if_missing(keys::of("hosts", current_host));
+            let mut writes = self.new_transaction();
+            writes.if_missing(keys::document_key("hosts", current_host));
             if member.container.instance_host() == Some(current_host) {
                 writes
                     .if_unchanged(member.id, member.container)
                     .delete_container(member.id);
             } else {
-                writes.retire(member.id, member.container);
+                writes.evict_and_delete(member.id, member.container);
             }
             self.send(&mut writes);
         }
@@ -157,11 +157,11 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// Selects a new host for a group, preferring one where it has not failed, its ports are free and its
     /// images are present.
-    pub(super) fn choose_for(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
+    pub(super) fn select_host_for_group(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
         let plans = || group.members.iter().filter_map(|member| member.container.plan.as_ref());
         let mut query = self.query_for(group);
         query.filters = filters;
-        query.filters.push(HostCheck::has_no_stray(self.state, group));
+        query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         let failed = plans().flat_map(|plan| plan.value.failed.keys()).map(String::as_str);
         let chosen = group.members.iter().flat_map(|member| &member.observed.chosen_ports);
         let standby = plans().map(|plan| plan.value.standby.as_str());
@@ -184,7 +184,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .flat_map(|plan| plan.value.failed.keys())
             .chain([&member.placement.value.host]);
         let others = HostCheck::NoneOf(message.to_owned(), failed.map(String::as_str).collect());
-        let choice = self.choose_for(group, vec![others]);
+        let choice = self.select_host_for_group(group, vec![others]);
         // After an aborted move these are the original containers, with their files.
         let is_resuming = |member: &GroupMember<'_>| member.container.state() == ContainerState::Resuming;
         let has_started = group.members.iter().any(|member| {
@@ -232,7 +232,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 .insert(member.placement.host.clone(), failure.message.clone());
         }
         plan.waits.clear();
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         writes
             .if_placement_unchanged(member.id, member.container)
             .set(keys::container(member.id, "plan"), &plan);
@@ -245,9 +245,9 @@ impl<'a> SchedulingRound<'a, '_> {
             "has a part of its group".to_owned(),
             vec![group.current_host()],
         )];
-        let mut choice = self.choose_for(group, filters);
+        let mut choice = self.select_host_for_group(group, filters);
         if choice.host.is_none() && group.pin_reason().is_none() {
-            choice = self.choose_for(group, Vec::new());
+            choice = self.select_host_for_group(group, Vec::new());
         }
         match choice.host {
             Some(host) => self.relocate(group, host, &choice.reasons, None),
@@ -272,7 +272,7 @@ impl<'a> SchedulingRound<'a, '_> {
         } else if current_standby != current_host
             && state.is_ready(current_standby)
             && !HostCheck::can_fetch(state, group, 0).excludes(current_standby)
-            && !HostCheck::has_no_stray(state, group).excludes(current_standby)
+            && !HostCheck::has_no_id_conflict(state, group).excludes(current_standby)
             && state.availability(current_standby) == Availability::Active
         {
             current_standby
@@ -284,19 +284,21 @@ impl<'a> SchedulingRound<'a, '_> {
 
     fn find_standby(&mut self, group: &Group<'a>) -> Option<&'a str> {
         let placement = group.first().placement.index;
-        self.timers.may_search(placement, self.state).then_some(())?;
+        self.timers
+            .may_search_for_standby(placement, self.state)
+            .then_some(())?;
         let mut query = self.query_for(group);
         query
             .filters
             .push(HostCheck::NoneOf(String::new(), vec![group.current_host()]));
         query.filters.push(HostCheck::can_fetch(self.state, group, 0));
-        query.filters.push(HostCheck::has_no_stray(self.state, group));
+        query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         query.is_standby = true;
         let Some(host) = query.choose(self.ledger()).host else {
             self.timers.found_no_standby(placement);
             return None;
         };
-        self.ledger_mut().account_mut(host)?.standby_count += group.members.len();
+        self.ledger_mut().host_usage_mut(host)?.standby_count += group.members.len();
         Some(host)
     }
 
@@ -327,7 +329,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     is_final: true,
                     ..member.container.clone_plan()
                 };
-                let mut writes = self.writes();
+                let mut writes = self.new_transaction();
                 writes
                     .if_unchanged(member.id, member.container)
                     .set(keys::container(member.id, "plan"), &plan);
@@ -379,10 +381,10 @@ impl<'a> SchedulingRound<'a, '_> {
             .map(|member| member.id.to_owned())
             .collect();
         for members in moved.chunks(MAX_MOVES) {
-            let mut writes = self.writes_to(host);
+            let mut writes = self.new_move_transaction(host);
             for member in members {
                 let chosen = HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
-                let account = self.ledger().account(host);
+                let account = self.ledger().host_usage(host);
                 let plan = Plan {
                     reasons: reasons
                         .iter()

@@ -81,7 +81,7 @@ impl<'a> SchedulingRound<'a, '_> {
             }
             let holder = *names.entry(&pending.request.value.name).or_insert(pending.id);
             let host = match &pending.container.placement {
-                Some(_) if state.awaited_host(pending.container).is_some() => None,
+                Some(_) if state.unconfirmed_lost_host(pending.container).is_some() => None,
                 Some(placement) => self.reconcile_placed(pending, placement, &users),
                 None if self.is_name_free(pending, holder) => self.schedule_initial(pending, &users),
                 None => None,
@@ -141,7 +141,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut plan = pending.container.clone_plan();
         plan.failed.insert(placement.host.clone(), why.clone());
         if is_movable && status >= SERVER_ERROR {
-            let mut query = self.query(pending, users)?;
+            let mut query = self.placement_query(pending, users)?;
             let accounts = self.ledger().accounts.iter().map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
             query.filters.push(HostCheck::NoneOf(why.clone(), failed));
@@ -165,7 +165,7 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// Chooses a container's initial host.
     fn schedule_initial(&mut self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<&'a str> {
-        let Some(query) = self.query(pending, users) else {
+        let Some(query) = self.placement_query(pending, users) else {
             let waits = "waits for containers that it belongs to, which move";
             self.replan(pending.id, pending.container, |plan| waits.clone_into(&mut plan.waits));
             return None;
@@ -189,7 +189,7 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// The placement query for a request; `None` while containers that it must be colocated with are moving.
-    fn query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
+    fn placement_query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
         for pin in &pending.request.value.pins {
             let mut resource_users = self.users_of(pin, users);
@@ -242,7 +242,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 .map_or(0, |placement| placement.generation)
                 + 1,
         };
-        let mut writes = self.writes_to(host);
+        let mut writes = self.new_move_transaction(host);
         writes.if_unchanged(pending.id, pending.container);
         writes.set(keys::container(pending.id, "plan"), plan);
         self.send(writes.set(keys::container(pending.id, "place"), &placement));
@@ -255,9 +255,9 @@ impl<'a> SchedulingRound<'a, '_> {
             status,
             message,
         };
-        let mut writes = self.writes();
-        writes.set_with_ttl(keys::of("refusals", pending.id), &rejection, REJECTION_TTL);
-        self.send(writes.retire(pending.id, pending.container));
+        let mut writes = self.new_transaction();
+        writes.set_with_ttl(keys::document_key("refusals", pending.id), &rejection, REJECTION_TTL);
+        self.send(writes.evict_and_delete(pending.id, pending.container));
     }
 }
 

@@ -7,7 +7,7 @@ use berth_wire::transaction::Transaction;
 
 use super::timers::{HostLosses, Timer, Timers};
 use crate::documents::{HANDOVER_ATTRIBUTE, Plan};
-use crate::group::groups;
+use crate::group::colocation_groups;
 use crate::keys;
 use crate::ledger::ResourceLedger;
 use crate::state::{Container, ContainerState, State};
@@ -71,11 +71,11 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     pub(super) fn decide(mut self) -> Vec<Transaction> {
-        self.collect_evictions();
+        self.delete_orphaned_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
         self.delete_replaced_records();
-        for group in groups(self.state.containers.iter()) {
+        for group in colocation_groups(self.state.containers.iter()) {
             if !group.awaits_restore_confirmation(self.state) {
                 self.reconcile_group(&group);
             }
@@ -86,7 +86,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     pub(super) fn ledger(&self) -> &ResourceLedger<'a> {
-        self.ledger.get_or_init(|| ResourceLedger::of(self.state))
+        self.ledger.get_or_init(|| ResourceLedger::from_state(self.state))
     }
 
     pub(super) fn ledger_mut(&mut self) -> &mut ResourceLedger<'a> {
@@ -99,17 +99,17 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     /// Starts a transaction that is conditional on the current scheduler term.
-    pub(super) fn writes(&self) -> TransactionBuilder {
+    pub(super) fn new_transaction(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
         writes.if_key_unchanged(keys::scheduler(), self.state.scheduler.as_ref());
         writes
     }
 
     /// Starts a transaction for a move to `host`, also conditional on that host's lease and settings being unchanged.
-    pub(super) fn writes_to(&self, host: &str) -> TransactionBuilder {
-        let mut writes = self.writes();
+    pub(super) fn new_move_transaction(&self, host: &str) -> TransactionBuilder {
+        let mut writes = self.new_transaction();
         writes.if_lease(host, self.state.leases.get(host).map_or("", String::as_str));
-        writes.if_key_unchanged(keys::of("settings", host), self.state.settings.get(host));
+        writes.if_key_unchanged(keys::document_key("settings", host), self.state.settings.get(host));
         writes
     }
 
@@ -127,7 +127,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     pub(super) fn write_plan(&mut self, id: &str, container: &Container, plan: &Plan) {
-        let mut writes = self.writes();
+        let mut writes = self.new_transaction();
         self.send(
             writes
                 .if_placement_unchanged(id, container)
@@ -141,10 +141,10 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             return true;
         };
         if self.unregistered.insert(host) {
-            let key = keys::of("registrations", host);
-            let mut writes = self.writes();
+            let key = keys::document_key("registrations", host);
+            let mut writes = self.new_transaction();
             writes
-                .if_missing(keys::of("leases", host))
+                .if_missing(keys::document_key("leases", host))
                 .if_key_unchanged(key.clone(), Some(lease));
             self.send(writes.delete(String::clone(lease)).delete(key));
         }
@@ -173,8 +173,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
                     && self.timers.has_elapsed(timer, RESTORE_GRACE_MS)
             });
             if is_done {
-                let mut writes = self.writes();
-                self.send(writes.delete(keys::of("restored", host)));
+                let mut writes = self.new_transaction();
+                self.send(writes.delete(keys::document_key("restored", host)));
             }
         }
     }
@@ -194,13 +194,13 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             .map(Container::name)
             .collect();
         for (id, container) in &state.containers {
-            if let Some(host) = state.awaited_host(container)
+            if let Some(host) = state.unconfirmed_lost_host(container)
                 && names.contains(container.name())
             {
-                let mut writes = self.writes();
+                let mut writes = self.new_transaction();
                 self.send(
                     writes
-                        .if_missing(keys::of("leases", host))
+                        .if_missing(keys::document_key("leases", host))
                         .if_unchanged(id, container)
                         .delete_container(id),
                 );
@@ -209,16 +209,16 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     }
 
     /// Garbage-collects evictions for hosts that have left the cluster and will never carry them out.
-    fn collect_evictions(&mut self) {
+    fn delete_orphaned_evictions(&mut self) {
         let state = self.state;
         for ((host, id), eviction) in &state.evictions {
             if !state.is_lost(host) || !self.unregister(host) || state.hosts.contains_key(host) {
                 continue;
             }
             let key = keys::eviction(host, id);
-            let mut writes = self.writes();
+            let mut writes = self.new_transaction();
             writes
-                .if_missing(keys::of("hosts", host))
+                .if_missing(keys::document_key("hosts", host))
                 .if_key_unchanged(key.clone(), Some(eviction));
             self.send(writes.delete(key));
         }

@@ -84,7 +84,7 @@ impl Timers {
 
     /// Whether to search now for a standby for the placement with this index. If not, a later round is
     /// scheduled for the search.
-    pub(super) fn may_search(&mut self, placement: u64, state: &State) -> bool {
+    pub(super) fn may_search_for_standby(&mut self, placement: u64, state: &State) -> bool {
         if self.now >= self.last_search.0 + STANDBY_SEARCH_INTERVAL_MS {
             self.without_standby.clear();
             self.last_search = (self.now, state.version);
@@ -102,7 +102,7 @@ impl Timers {
     }
 
     /// Every host tracks how long others have been lost, so that a new scheduler already has those times.
-    pub(super) fn losses(&mut self, state: &State) -> HostLosses {
+    pub(super) fn track_host_losses(&mut self, state: &State) -> HostLosses {
         let mut losses = HostLosses::default();
         let mut old = 0;
         // Merge the two sorted lists instead of looking up each host, because every host runs this on every change.

@@ -1,11 +1,13 @@
 //! Tests of scheduler election, and of agents with a lagging, unresponsive or restored store.
 
 use super::cluster::{Cluster, LEASE, named_request, prefer_host};
-use crate::{Agent, Placement, ReconcileStep, RunState, Scheduler, is_superseded, keys, may_run, retire, submit};
+use crate::{
+    Agent, Placement, ReconcileStep, RunState, Scheduler, force_remove_container, is_superseded, keys, may_run, submit,
+};
 
 #[test]
 fn removed_container_is_deleted_from_the_store() {
-    let mut cluster = Cluster::of(&["a"]);
+    let mut cluster = Cluster::with_hosts(&["a"]);
     cluster.run(&named_request("web"));
     let instances = &mut cluster.locals.get_mut("a").unwrap().instances;
     instances.get_mut("web").unwrap().observed = None;
@@ -15,7 +17,7 @@ fn removed_container_is_deleted_from_the_store() {
 
 #[test]
 fn duplicate_report_does_not_overwrite_a_later_one() {
-    let mut cluster = Cluster::of(&["a"]);
+    let mut cluster = Cluster::with_hosts(&["a"]);
     cluster.run(&named_request("web"));
     cluster.observed("a", "web").run_state = RunState::Ended;
     let Some((_, ReconcileStep::Write(report))) = cluster.next_steps("a").pop() else {
@@ -29,7 +31,7 @@ fn duplicate_report_does_not_overwrite_a_later_one() {
 
 #[test]
 fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.run(&named_request("web"));
     let agent = |lease| Agent { host: "a", lease };
     let instance = Placement {
@@ -47,10 +49,10 @@ fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
 
 #[test]
 fn evicted_instance_is_removed_before_its_name_is_reused() {
-    let mut cluster = Cluster::of(&["a"]);
-    cluster.run_as("old", &named_request("web"));
+    let mut cluster = Cluster::with_hosts(&["a"]);
+    cluster.run_with_id("old", &named_request("web"));
     cluster.stalled.insert("a");
-    assert!(cluster.write(&retire(&cluster.state, "old", false).unwrap()));
+    assert!(cluster.write(&force_remove_container(&cluster.state, "old", false).unwrap()));
     cluster.write(&submit("new", &named_request("web")));
     cluster.wait(0);
     let Some((_, ReconcileStep::Write(claim))) = cluster.next_steps("a").into_iter().next() else {
@@ -65,18 +67,21 @@ fn evicted_instance_is_removed_before_its_name_is_reused() {
 
 #[test]
 fn host_reclaims_container_missing_from_restored_backup() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let restore = cluster.backup();
     cluster.run(&prefer_host("web", "b"));
     restore(&mut cluster);
     cluster.wait(0);
-    assert_eq!(cluster.row("web").reasons, ["its host had it when the store did not"]);
-    assert_eq!((cluster.running("web"), cluster.steps.len()), (vec!["b"], 0));
+    assert_eq!(
+        cluster.explain_placement("web").reasons,
+        ["its host had it when the store did not"]
+    );
+    assert_eq!((cluster.hosts_running("web"), cluster.steps.len()), (vec!["b"], 0));
 }
 
 #[test]
 fn running_instance_wins_over_one_created_from_a_restored_request() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.write(&submit("web", &named_request("web")));
     let restore = cluster.backup();
     cluster.wait(0);
@@ -85,16 +90,16 @@ fn running_instance_wins_over_one_created_from_a_restored_request() {
     cluster.stalled.insert("a");
     cluster.wait(0);
     cluster.wait(2_000);
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
     cluster.stalled.clear();
     cluster.wait(0);
     assert_eq!(cluster.steps, ["a Create web", "b Create web", "b Remove web"]);
-    assert_eq!(cluster.row("web").host, "a");
+    assert_eq!(cluster.explain_placement("web").host, "a");
 }
 
 #[test]
 fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.stalled.insert("a");
     cluster.write(&submit("web", &prefer_host("web", "a")));
     cluster.wait(0);
@@ -110,14 +115,17 @@ fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
     cluster.revive("a");
     cluster.wait(0);
     assert_eq!(
-        (cluster.row("web").host.as_str(), cluster.running("web")),
+        (
+            cluster.explain_placement("web").host.as_str(),
+            cluster.hosts_running("web")
+        ),
         ("a", vec!["a"])
     );
 }
 
 #[test]
 fn unknown_outcome_starts_a_new_term_that_fences_earlier_writes() {
-    let mut cluster = Cluster::of(&["a"]);
+    let mut cluster = Cluster::with_hosts(&["a"]);
     cluster.write(&submit("web", &named_request("web")));
     let mut scheduler = Scheduler::new("a", LEASE);
     let uncertain = scheduler.decide(&cluster.state, 0);
@@ -125,15 +133,15 @@ fn unknown_outcome_starts_a_new_term_that_fences_earlier_writes() {
     assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
     assert!(!cluster.write(&uncertain[0]));
     assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
-    assert_eq!(cluster.row("web").host, "a");
+    assert_eq!(cluster.explain_placement("web").host, "a");
 }
 
 #[test]
 fn elections_are_staggered_after_scheduler_loss() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let (mut first, mut second) = (Scheduler::new("a", LEASE), Scheduler::new("b", LEASE));
     assert_eq!(first.decide(&cluster.state, 0), []);
-    cluster.put(&keys::of("leases", "c"), None);
+    cluster.put(&keys::document_key("leases", "c"), None);
     assert_eq!(first.decide(&cluster.state, 0).len(), 1);
     assert_eq!(second.decide(&cluster.state, 0), []);
     assert_eq!(second.decide(&cluster.state, 499), []);
@@ -144,7 +152,7 @@ fn elections_are_staggered_after_scheduler_loss() {
 
 #[test]
 fn reclaim_after_restore_includes_uploads() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let restore = cluster.backup();
     cluster.run(&prefer_host("web", "a"));
     let uploads = std::sync::Arc::new(vec![crate::Upload {

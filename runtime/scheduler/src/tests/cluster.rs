@@ -79,7 +79,7 @@ pub(super) fn in_network(name: &str, host: &str) -> Request {
 
 impl Cluster {
     /// Creates hosts with 4 GiB and 2 CPUs, using their names as ids. The last host is the scheduler.
-    pub(super) fn of(hosts: &[&str]) -> Self {
+    pub(super) fn with_hosts(hosts: &[&str]) -> Self {
         let last = hosts[hosts.len() - 1];
         let mut cluster = Self {
             state: State::default(),
@@ -152,7 +152,7 @@ impl Cluster {
             ..HostDocument::default()
         };
         change(&mut document);
-        self.set(&keys::of("hosts", host), &document);
+        self.set(&keys::document_key("hosts", host), &document);
     }
 
     pub(super) fn label(&mut self, host: &str, name: &str, value: &str) {
@@ -167,7 +167,7 @@ impl Cluster {
             .map(|status| HostStatus::clone(status))
             .unwrap_or_default();
         change(&mut status);
-        self.set(&keys::of("status", host), &status);
+        self.set(&keys::document_key("status", host), &status);
     }
 
     pub(super) fn set_availability(&mut self, host: &str, availability: Availability) {
@@ -175,20 +175,20 @@ impl Cluster {
             availability,
             ..HostSettings::default()
         };
-        self.set(&keys::of("settings", host), &settings);
+        self.set(&keys::document_key("settings", host), &settings);
     }
 
     /// Expires the hosts' leases and advances the clock by one second.
     pub(super) fn lose_hosts(&mut self, hosts: &[&str]) {
         for host in hosts {
-            self.put(&keys::of("leases", host), None);
+            self.put(&keys::document_key("leases", host), None);
         }
         self.wait(0);
         self.wait(1_000);
     }
 
     pub(super) fn revive(&mut self, host: &str) {
-        self.put(&keys::of("leases", host), Some(LEASE));
+        self.put(&keys::document_key("leases", host), Some(LEASE));
     }
 
     pub(super) fn decide(&mut self) -> Vec<Transaction> {
@@ -322,29 +322,29 @@ impl Cluster {
 
     /// `docker run` with a restart policy. Returns the host, or the message of the rejection.
     pub(super) fn run(&mut self, request: &Request) -> String {
-        self.run_as(&request.name, request)
+        self.run_with_id(&request.name, request)
     }
 
-    pub(super) fn run_as(&mut self, id: &str, request: &Request) -> String {
+    pub(super) fn run_with_id(&mut self, id: &str, request: &Request) -> String {
         assert!(self.write(&submit(id, request)));
         self.wait(0);
         self.wait(1_000);
         if let Some(rejection) = self.state.rejections.get(id) {
             return rejection.message.clone();
         }
-        let host = self.row(id).host;
+        let host = self.explain_placement(id).host;
         self.observed(&host, id).run_state = RunState::Running;
         self.wait(0);
         self.steps.clear();
         host
     }
 
-    pub(super) fn row(&self, id: &str) -> PlacementRow {
+    pub(super) fn explain_placement(&self, id: &str) -> PlacementRow {
         explain(&self.state).into_iter().find(|row| row.id == id).unwrap()
     }
 
     /// The hosts on which a container runs.
-    pub(super) fn running(&self, id: &str) -> Vec<&str> {
+    pub(super) fn hosts_running(&self, id: &str) -> Vec<&str> {
         let run_state = |local: &LocalState| Some(local.instances.get(id)?.observed.as_ref()?.run_state);
         let hosts = self
             .locals

@@ -4,7 +4,7 @@ use berth_wire::cluster::Availability;
 use serde_json::json;
 
 use super::cluster::{Cluster, in_network, prefer_host, request_with};
-use crate::{Health, HostFaults, LocalResource, Request, RunState, keys, retire};
+use crate::{Health, HostFaults, LocalResource, Request, RunState, force_remove_container, keys};
 
 fn drain(cluster: &mut Cluster) {
     cluster.set_availability("a", Availability::Drain);
@@ -20,38 +20,43 @@ fn replica(name: &str) -> Request {
 
 #[test]
 fn old_instance_is_removed_once_the_new_one_runs() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("web", "a"));
     drain(&mut cluster);
     assert_eq!(
         cluster.steps,
         ["b Create web", "a Stop web", "b Start web", "a Remove web"]
     );
-    assert!(cluster.row("web").is_settled);
+    assert!(cluster.explain_placement("web").is_settled);
 }
 
 #[test]
 fn create_failure_on_target_does_not_stop_the_old_instance() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.broken.insert("b", 500);
     drain(&mut cluster);
     assert_eq!(cluster.steps, ["b Create web"]);
-    assert!(cluster.row("web").stays.contains("can run it (b is broken): not b"));
+    assert!(
+        cluster
+            .explain_placement("web")
+            .stays
+            .contains("can run it (b is broken): not b")
+    );
     cluster.broken.clear();
     drain(&mut cluster);
-    assert_eq!(cluster.running("web"), ["b"], "repeating the command tries again");
+    assert_eq!(cluster.hosts_running("web"), ["b"], "repeating the command tries again");
 }
 
 #[test]
 fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["db", "web"] {
         cluster.run(&in_network(name, "a"));
     }
     cluster.unstartable.push(("b", "web"));
     drain(&mut cluster);
-    assert_eq!([cluster.running("db"), cluster.running("web")], [["a"]; 2]);
+    assert_eq!([cluster.hosts_running("db"), cluster.hosts_running("web")], [["a"]; 2]);
     assert!(cluster.locals["b"].instances.is_empty());
     assert!(
         !cluster
@@ -63,23 +68,23 @@ fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
 
 #[test]
 fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.unstartable = vec![("a", "web"), ("b", "web"), ("c", "web")];
     drain(&mut cluster);
     for _ in 0..3 {
         cluster.wait(5_000);
     }
-    assert_eq!(cluster.row("web").waits, "waits: a tries again: no start");
+    assert_eq!(cluster.explain_placement("web").waits, "waits: a tries again: no start");
     cluster.unstartable.remove(0);
     cluster.wait(5_000);
-    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
     assert!(!cluster.steps.contains(&"a Remove web".to_owned()));
 }
 
 #[test]
 fn group_stays_while_an_auto_remove_member_runs() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["web", "job"] {
         cluster.run(&in_network(name, "a"));
     }
@@ -87,12 +92,12 @@ fn group_stays_while_an_auto_remove_member_runs() {
     cluster.wait(0);
     drain(&mut cluster);
     assert_eq!(cluster.steps, [""; 0]);
-    assert_eq!(cluster.row("web").stays, "a client waits for job (--rm)");
+    assert_eq!(cluster.explain_placement("web").stays, "a client waits for job (--rm)");
 }
 
 #[test]
 fn partially_started_group_tries_each_host_once() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for name in ["db", "web"] {
         cluster.run(&in_network(name, "a"));
     }
@@ -108,30 +113,36 @@ fn partially_started_group_tries_each_host_once() {
     cluster.wait(5_000);
     let creations = cluster.steps.iter().filter(|step| step.ends_with("Create db"));
     assert_eq!(creations.count(), 2, "{:?}", cluster.steps);
-    assert!(cluster.row("db").reasons.concat().ends_with("/data stays on a"));
+    assert!(
+        cluster
+            .explain_placement("db")
+            .reasons
+            .concat()
+            .ends_with("/data stays on a")
+    );
 }
 
 #[test]
 fn the_old_instance_runs_again_when_the_new_host_is_lost() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.set_availability("c", Availability::Pause);
     cluster.stalled.insert("a");
     drain(&mut cluster);
     cluster.stalled = ["b"].into();
     cluster.wait(0);
-    assert_eq!(cluster.running("web"), [""; 0]);
+    assert_eq!(cluster.hosts_running("web"), [""; 0]);
     cluster.lose_hosts(&["b"]);
-    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
 }
 
 #[test]
 fn a_container_that_is_removed_during_its_move_stays_removed() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
-    assert!(cluster.write(&retire(&cluster.state, "web", true).unwrap()));
+    assert!(cluster.write(&force_remove_container(&cluster.state, "web", true).unwrap()));
     assert_eq!(
         cluster
             .state
@@ -148,27 +159,27 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
 
 #[test]
 fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["1", "2", "3"] {
         cluster.run(&replica(name));
     }
     cluster.initial_health = Health::Starting;
     drain(&mut cluster);
-    let hosts = |cluster: &Cluster| ["1", "2", "3"].map(|name| cluster.running(name).concat());
+    let hosts = |cluster: &Cluster| ["1", "2", "3"].map(|name| cluster.hosts_running(name).concat());
     assert_eq!(hosts(&cluster), ["b", "a", "a"]);
-    assert!(!cluster.row("1").is_settled);
+    assert!(!cluster.explain_placement("1").is_settled);
     cluster.observed("b", "1").health = Health::Healthy;
     cluster.wait(0);
     cluster.observed("b", "2").health = Health::Unhealthy;
     cluster.wait(0);
     assert_eq!(hosts(&cluster), ["b", "b", "a"]);
-    assert_eq!(cluster.row("3").stays, "its replica 2 is unhealthy on b");
+    assert_eq!(cluster.explain_placement("3").stays, "its replica 2 is unhealthy on b");
 }
 
 #[test]
 fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
     for (db_depends_on, starts_before_healthy) in [("", false), ("web", true)] {
-        let mut cluster = Cluster::of(&["a", "b"]);
+        let mut cluster = Cluster::with_hosts(&["a", "b"]);
         for (name, depends_on) in [("web", "db:service_healthy:false"), ("db", db_depends_on)] {
             let create = json!({ "Labels": { "com.docker.compose.project": "shop", "com.docker.compose.service": name,
                 "com.docker.compose.depends_on": depends_on } });
@@ -179,7 +190,7 @@ fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
         }
         cluster.initial_health = Health::Starting;
         cluster.lose_hosts(&["a"]);
-        let on_b = |cluster: &Cluster| cluster.running("web").contains(&"b");
+        let on_b = |cluster: &Cluster| cluster.hosts_running("web").contains(&"b");
         assert_eq!(on_b(&cluster), starts_before_healthy);
         cluster.observed("b", "db").health = Health::Healthy;
         cluster.wait(0);
@@ -189,28 +200,31 @@ fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
 
 #[test]
 fn hosts_with_faults_are_skipped() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let faults = HostFaults {
         images: [("sha256:1".to_owned(), "no space".to_owned())].into(),
         unreachable: ["a".to_owned()].into(),
         ..HostFaults::default()
     };
-    cluster.set(&keys::of("faults", "c"), &faults);
+    cluster.set(&keys::document_key("faults", "c"), &faults);
     assert_eq!(cluster.run(&request_with("web", |_| {})), "b");
-    assert_eq!(cluster.row("web").fail_over, "it moves; a keeps its image ready");
+    assert_eq!(
+        cluster.explain_placement("web").fail_over,
+        "it moves; a keeps its image ready"
+    );
     cluster.run(&prefer_host("second", "b"));
     assert!(crate::rebalance(&cluster.state).is_empty());
     cluster.set_availability("a", Availability::Pause);
     cluster.wait(0);
     assert_eq!(
-        cluster.row("web").fail_over,
+        cluster.explain_placement("web").fail_over,
         "it moves when another host fits; none does now"
     );
 }
 
 #[test]
 fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("db", "a"));
     let mut web = prefer_host("web", "a");
     web.requirements.ties.insert(LocalResource::Container("db".to_owned()));
@@ -231,44 +245,49 @@ fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
 
 #[test]
 fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.observed("a", "web").run_state = RunState::Ended;
     cluster.wait(0);
     drain(&mut cluster);
     cluster.observed("a", "web").run_state = RunState::Running;
     cluster.wait(5_000);
-    assert_eq!(cluster.running("web"), ["a"]);
-    assert!(cluster.row("web").stays.contains("started after the drain"));
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
+    assert!(
+        cluster
+            .explain_placement("web")
+            .stays
+            .contains("started after the drain")
+    );
     drain(&mut cluster);
-    assert_eq!(cluster.running("web"), ["b"]);
+    assert_eq!(cluster.hosts_running("web"), ["b"]);
 }
 
 #[test]
 fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
     for lease in [None, Some(crate::AWAY)] {
-        let mut cluster = Cluster::of(&["a", "b"]);
+        let mut cluster = Cluster::with_hosts(&["a", "b"]);
         let mut job = prefer_host("job", "a");
         job.reschedule = crate::ReschedulePolicy::ByPolicy;
         cluster.run(&job);
         cluster.observed("a", "job").restarts = false;
         cluster.wait(0);
-        cluster.put(&crate::keys::of("leases", "a"), lease);
+        cluster.put(&crate::keys::document_key("leases", "a"), lease);
         cluster.wait(1_000);
         drain(&mut cluster);
         cluster.revive("a");
         cluster.wait(5_000);
-        assert_eq!(cluster.running("job"), ["a"]);
-        assert!(cluster.row("job").stays.contains("was silent"));
+        assert_eq!(cluster.hosts_running("job"), ["a"]);
+        assert!(cluster.explain_placement("job").stays.contains("was silent"));
         drain(&mut cluster);
-        assert_eq!(cluster.running("job"), ["b"]);
+        assert_eq!(cluster.hosts_running("job"), ["b"]);
     }
 }
 
 #[test]
 fn move_does_not_rerun_a_container_with_an_unreported_exit() {
     for has_group in [false, true] {
-        let mut cluster = Cluster::of(&["a", "b"]);
+        let mut cluster = Cluster::with_hosts(&["a", "b"]);
         cluster.run(&in_network("job", "a"));
         if has_group {
             cluster.run(&in_network("web", "a"));
@@ -278,10 +297,10 @@ fn move_does_not_rerun_a_container_with_an_unreported_exit() {
         drain(&mut cluster);
         cluster.stalled.clear();
         cluster.wait(1_000);
-        assert!(cluster.running("job").is_empty(), "{:?}", cluster.steps);
-        assert!(cluster.row("job").is_settled);
+        assert!(cluster.hosts_running("job").is_empty(), "{:?}", cluster.steps);
+        assert!(cluster.explain_placement("job").is_settled);
         if has_group {
-            assert_eq!(cluster.running("web"), ["b"]);
+            assert_eq!(cluster.hosts_running("web"), ["b"]);
         } else {
             assert_eq!(cluster.steps, ["b Create job", "b Remove job"]);
         }
@@ -290,13 +309,13 @@ fn move_does_not_rerun_a_container_with_an_unreported_exit() {
 
 #[test]
 fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
     cluster.run(&prefer_host("job", "a"));
     // An earlier aborted move stops and restarts the container.
     cluster.unstartable.push(("b", "job"));
     drain(&mut cluster);
-    assert_eq!(cluster.running("job"), ["a"]);
+    assert_eq!(cluster.hosts_running("job"), ["a"]);
     cluster.stalled.insert("a");
     cluster.observed("a", "job").run_state = RunState::Ended;
     drain(&mut cluster);
@@ -304,13 +323,13 @@ fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
     cluster.lose_hosts(&["b"]);
     cluster.stalled.clear();
     cluster.wait(1_000);
-    assert!(cluster.running("job").is_empty(), "{:?}", cluster.steps);
-    assert!(cluster.row("job").is_settled);
+    assert!(cluster.hosts_running("job").is_empty(), "{:?}", cluster.steps);
+    assert!(cluster.explain_placement("job").is_settled);
 }
 
 #[test]
 fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_stopped() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
     cluster.run(&prefer_host("db", "a"));
     let mut side = prefer_host("side", "a");
@@ -338,7 +357,7 @@ fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_sto
 
 #[test]
 fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
@@ -347,12 +366,12 @@ fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     cluster.locals.get_mut("a").unwrap().completed.clear();
     cluster.stalled.clear();
     cluster.wait(0);
-    assert_eq!(cluster.running("web"), ["b"]);
+    assert_eq!(cluster.hosts_running("web"), ["b"]);
 }
 
 #[test]
 fn start_is_cancelled_only_while_blocked_by_a_failure() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("db", "a"));
     for (name, dependency) in [("api", "db"), ("web", "api")] {
         let mut request = prefer_host(name, "a");
@@ -374,7 +393,7 @@ fn start_is_cancelled_only_while_blocked_by_a_failure() {
 
 #[test]
 fn start_is_cancelled_when_a_stopped_dependency_cannot_be_created() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&prefer_host("db", "a"));
     for (name, dependency) in [("api", "db"), ("web", "api")] {
         let mut request = prefer_host(name, "a");
@@ -391,5 +410,5 @@ fn start_is_cancelled_when_a_stopped_dependency_cannot_be_created() {
     }
     cluster.broken.clear();
     cluster.wait(6_000);
-    assert!(cluster.running("db").contains(&"b") && !cluster.running("web").contains(&"b"));
+    assert!(cluster.hosts_running("db").contains(&"b") && !cluster.hosts_running("web").contains(&"b"));
 }

@@ -7,7 +7,7 @@ use crate::{AWAY, ReschedulePolicy, RunState, keys, move_order, pinned_container
 
 /// A three-host cluster with `web` running on the first host.
 fn web_on_a() -> Cluster {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     assert_eq!(cluster.run(&named_request("web")), "a");
     cluster
 }
@@ -15,22 +15,28 @@ fn web_on_a() -> Cluster {
 #[test]
 fn container_fails_over_to_standby_and_recovered_host_removes_old_instance() {
     let mut cluster = web_on_a();
-    assert_eq!(cluster.row("web").fail_over, "it moves; b keeps its image ready");
+    assert_eq!(
+        cluster.explain_placement("web").fail_over,
+        "it moves; b keeps its image ready"
+    );
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").reasons[0], "moved from a, which was lost");
+    assert_eq!(
+        cluster.explain_placement("web").reasons[0],
+        "moved from a, which was lost"
+    );
     cluster.revive("a");
     cluster.wait(0);
     assert_eq!(cluster.steps, ["b Create web", "b Start web", "a Remove web"]);
-    assert!(cluster.row("web").is_settled && cluster.state.evictions.is_empty());
+    assert!(cluster.explain_placement("web").is_settled && cluster.state.evictions.is_empty());
 }
 
 #[test]
 fn lost_host_is_deregistered_before_its_containers_move() {
     let mut cluster = web_on_a();
-    cluster.put(&keys::of("registrations", "a"), Some("/_berth/leases/a"));
+    cluster.put(&keys::document_key("registrations", "a"), Some("/_berth/leases/a"));
     cluster.lose_hosts(&["a"]);
     assert!(cluster.state.registrations.is_empty());
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
 }
 
 #[test]
@@ -38,7 +44,7 @@ fn unclaimed_failover_is_reverted_when_the_old_host_recovers() {
     let mut cluster = web_on_a();
     cluster.stalled.insert("b");
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
     let late = cluster.next_steps("b");
     cluster.revive("a");
     cluster.wait(0);
@@ -49,28 +55,34 @@ fn unclaimed_failover_is_reverted_when_the_old_host_recovers() {
     cluster.stalled.clear();
     cluster.wait(0);
     assert_eq!(
-        cluster.row("web").reasons,
+        cluster.explain_placement("web").reasons,
         ["a was back before another host had started it"]
     );
-    assert_eq!((cluster.running("web"), cluster.steps.len()), (vec!["a"], 0));
+    assert_eq!((cluster.hosts_running("web"), cluster.steps.len()), (vec!["a"], 0));
 }
 
 #[test]
 fn pinned_container_waits_with_a_reason_and_is_deleted_with_its_host() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.run(&request_with("db", |db| {
         db.requirements.bound = Some("volume data".to_owned())
     }));
     assert_eq!(pinned_containers_on(&cluster.state, "a"), ["db"].into());
-    assert_eq!(cluster.row("db").fail_over, "it waits for that host: volume data");
+    assert_eq!(
+        cluster.explain_placement("db").fail_over,
+        "it waits for that host: volume data"
+    );
     cluster.lose_hosts(&["a"]);
     cluster.wait(3_600_000);
-    assert_eq!(cluster.row("db").waits, "waits for host a: volume data");
+    assert_eq!(cluster.explain_placement("db").waits, "waits for host a: volume data");
     cluster.revive("a");
     cluster.wait(0);
-    assert_eq!((cluster.row("db").waits.as_str(), cluster.steps.len()), ("", 0));
+    assert_eq!(
+        (cluster.explain_placement("db").waits.as_str(), cluster.steps.len()),
+        ("", 0)
+    );
     cluster.lose_hosts(&["a"]);
-    cluster.put(&keys::of("hosts", "a"), None);
+    cluster.put(&keys::document_key("hosts", "a"), None);
     cluster.wait(0);
     assert!(cluster.state.containers.is_empty() && cluster.state.evictions.is_empty());
 }
@@ -98,14 +110,14 @@ fn restart_policy_decides_failover_unless_the_request_overrides_it() {
         ),
         (ReschedulePolicy::Always, false, RunState::Running, ""),
     ] {
-        let mut cluster = Cluster::of(&["a", "b", "c"]);
+        let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
         cluster.run(&request_with("web", |web| web.reschedule = reschedule));
         let observed = cluster.observed("a", "web");
         (observed.restarts, observed.run_state) = (restarts, run_state);
         cluster.wait(0);
         cluster.lose_hosts(&["a"]);
-        assert_eq!(cluster.row("web").waits, waits);
-        assert_eq!(cluster.running("web").contains(&"b"), waits.is_empty());
+        assert_eq!(cluster.explain_placement("web").waits, waits);
+        assert_eq!(cluster.hosts_running("web").contains(&"b"), waits.is_empty());
     }
 }
 
@@ -115,7 +127,7 @@ fn failover_is_delayed_a_minute_when_most_hosts_are_lost() {
     cluster.lose_hosts(&["a", "b"]);
     cluster.wait(58_000);
     assert_eq!(
-        cluster.row("web").waits,
+        cluster.explain_placement("web").waits,
         "waits a minute for host a: most hosts have vanished at once"
     );
     cluster.wait(1_000);
@@ -125,24 +137,27 @@ fn failover_is_delayed_a_minute_when_most_hosts_are_lost() {
 #[test]
 fn no_failover_from_a_host_marked_away() {
     let mut cluster = web_on_a();
-    cluster.put(&keys::of("leases", "a"), Some(AWAY));
+    cluster.put(&keys::document_key("leases", "a"), Some(AWAY));
     cluster.wait(0);
     cluster.wait(59_000);
-    assert_eq!((cluster.row("web").host.as_str(), cluster.steps.len()), ("a", 0));
+    assert_eq!(
+        (cluster.explain_placement("web").host.as_str(), cluster.steps.len()),
+        ("a", 0)
+    );
 }
 
 #[test]
 fn unschedulable_container_waits_until_a_host_fits() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.label("a", "storage", "ssd");
     cluster.run(&request_with("db", |db| db.constraints.push(rule("storage==ssd"))));
     assert_eq!(
-        cluster.row("db").fail_over,
+        cluster.explain_placement("db").fail_over,
         "it moves when another host fits; none does now"
     );
     cluster.lose_hosts(&["a"]);
     assert_eq!(
-        cluster.row("db").waits,
+        cluster.explain_placement("db").waits,
         "waits: no host fits: storage==ssd: not b, c; answers: not a"
     );
     cluster.label("c", "storage", "ssd");
@@ -152,22 +167,25 @@ fn unschedulable_container_waits_until_a_host_fits() {
 
 #[test]
 fn a_standby_is_found_soon_after_a_host_fits() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set_availability("b", Availability::Pause);
     cluster.run(&named_request("web"));
     cluster.set_availability("b", Availability::Active);
     cluster.wait(0);
     assert_eq!(
-        cluster.row("web").fail_over,
+        cluster.explain_placement("web").fail_over,
         "it moves only if b can get its image, which it lacks now"
     );
     cluster.wait(2_000);
-    assert_eq!(cluster.row("web").fail_over, "it moves; b keeps its image ready");
+    assert_eq!(
+        cluster.explain_placement("web").fail_over,
+        "it moves; b keeps its image ready"
+    );
 }
 
 #[test]
 fn whole_group_moves_even_across_several_transactions() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let names: Vec<String> = (0..30).map(|number| number.to_string()).collect();
     for name in &names {
         cluster.run(&in_network(name, "a"));
@@ -177,24 +195,27 @@ fn whole_group_moves_even_across_several_transactions() {
     assert_eq!(transactions.len(), 3);
     assert!(cluster.write(&transactions[1]));
     cluster.wait(0);
-    assert!(names.iter().all(|name| cluster.running(name) == ["b"]));
+    assert!(names.iter().all(|name| cluster.hosts_running(name) == ["b"]));
 }
 
 #[test]
 fn one_pinned_member_pins_its_group() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let mut db = in_network("db", "a");
     db.requirements.bound = Some("volume data".to_owned());
     cluster.run(&in_network("web", "a"));
     cluster.run(&db);
     assert_eq!(pinned_containers_on(&cluster.state, "a"), ["db", "web"].into());
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").waits, "waits for host a: volume data of db");
+    assert_eq!(
+        cluster.explain_placement("web").waits,
+        "waits for host a: volume data of db"
+    );
 }
 
 #[test]
 fn exited_member_reserves_nothing_on_its_new_host() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let mut job = in_network("job", "a");
     job.requirements.reserved.memory = 3 * GIB;
     cluster.run(&job);
@@ -211,7 +232,10 @@ fn failover_skips_a_failing_host_and_retries_on_the_last_one() {
     let mut cluster = web_on_a();
     cluster.broken = [("b", 500), ("c", 500)].into();
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").waits, "waits: c tries again: c is broken");
+    assert_eq!(
+        cluster.explain_placement("web").waits,
+        "waits: c tries again: c is broken"
+    );
     cluster.broken.clear();
     cluster.wait(5_000);
     assert_eq!(
@@ -222,7 +246,7 @@ fn failover_skips_a_failing_host_and_retries_on_the_last_one() {
 
 #[test]
 fn drain_removes_the_old_instance_first_without_handover_support() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set_host_document("a", |host| host.facts.clear());
     for name in ["1", "2", "idle"] {
         cluster.run(&prefer_host(name, "a"));
@@ -236,28 +260,31 @@ fn drain_removes_the_old_instance_first_without_handover_support() {
         engine_steps.collect::<Vec<_>>(),
         ["a Remove 1", "b Create 1", "a Remove 2", "b Create 2"]
     );
-    assert_eq!([cluster.running("1"), cluster.running("2")], [["b"]; 2]);
-    assert_eq!(cluster.row("1").reasons[0], "moved from a, which was drained");
-    assert_eq!(cluster.row("idle").stays, "it does not run");
+    assert_eq!([cluster.hosts_running("1"), cluster.hosts_running("2")], [["b"]; 2]);
+    assert_eq!(
+        cluster.explain_placement("1").reasons[0],
+        "moved from a, which was drained"
+    );
+    assert_eq!(cluster.explain_placement("idle").stays, "it does not run");
 }
 
 #[test]
 fn drain_does_not_stop_a_container_without_a_target_host() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.run(&named_request("web"));
     cluster.set_availability("b", Availability::Pause);
     cluster.set_availability("a", Availability::Drain);
     cluster.wait(0);
     assert_eq!(
-        cluster.row("web").stays,
+        cluster.explain_placement("web").stays,
         "no host fits: another host: not a; neither drained nor paused: not b"
     );
-    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
 }
 
 #[test]
 fn rebalance_only_proposes_moves_until_they_are_ordered() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for name in ["1", "2", "3"] {
         cluster.run(&prefer_host(name, "a"));
     }
@@ -270,17 +297,17 @@ fn rebalance_only_proposes_moves_until_they_are_ordered() {
     assert_eq!(cluster.decide(), []);
     for row in moves {
         assert!(cluster.write(&move_order(&row.id, &cluster.state.containers[&row.id], &row.to)));
-        assert!(!cluster.row(&row.id).is_settled);
+        assert!(!cluster.explain_placement(&row.id).is_settled);
         cluster.wait(0);
-        assert_eq!(cluster.running(&row.id), [row.to.as_str()]);
-        assert!(cluster.row(&row.id).is_settled);
+        assert_eq!(cluster.hosts_running(&row.id), [row.to.as_str()]);
+        assert!(cluster.explain_placement(&row.id).is_settled);
     }
     assert_eq!(rebalance(&cluster.state), []);
 }
 
 #[test]
 fn binpack_proposes_no_rebalance() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set(&keys::strategy(), &Strategy::Binpack);
     assert_eq!(["1", "2"].map(|name| cluster.run(&named_request(name))), ["a"; 2]);
     assert_eq!(rebalance(&cluster.state), []);
@@ -290,13 +317,13 @@ fn binpack_proposes_no_rebalance() {
 fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_removed() {
     let restored = || {
         let mut cluster = web_on_a();
-        cluster.put(&keys::of("restored", "a"), Some(""));
+        cluster.put(&keys::document_key("restored", "a"), Some(""));
         cluster.lose_hosts(&["a"]);
         cluster.wait(3_600_000);
         cluster
     };
     let mut cluster = restored();
-    let row = cluster.row("web");
+    let row = cluster.explain_placement("web");
     assert_eq!(
         row.waits,
         "waits for host a: it has not confirmed its containers since the store was restored"
@@ -307,14 +334,14 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
     cluster.revive("a");
     cluster.wait(0);
     cluster.wait(60_000);
-    assert!(cluster.row("web").fail_over.starts_with("it waits"));
+    assert!(cluster.explain_placement("web").fail_over.starts_with("it waits"));
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").host, "a");
+    assert_eq!(cluster.explain_placement("web").host, "a");
     cluster.stalled.clear();
     cluster.revive("a");
     cluster.wait(0);
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
 
     // An older-version host cannot confirm, so its marker is removed after a grace period.
     let mut cluster = restored();
@@ -327,9 +354,9 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
     }
 
     let mut cluster = restored();
-    cluster.put(&keys::of("hosts", "a"), None);
+    cluster.put(&keys::document_key("hosts", "a"), None);
     cluster.wait(0);
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
     assert!(cluster.state.restored.is_empty());
 }
 
@@ -337,12 +364,15 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
 fn a_container_that_has_failed_over_does_not_count_for_its_lost_host() {
     let mut cluster = web_on_a();
     let listed = ["web", "own"].map(|id| serde_json::json!({ "Id": id }));
-    cluster.set(&keys::of("status", "a"), &serde_json::json!({ "containers": listed }));
-    assert_eq!(cluster.state.remaining_on("a").count(), 2);
+    cluster.set(
+        &keys::document_key("status", "a"),
+        &serde_json::json!({ "containers": listed }),
+    );
+    assert_eq!(cluster.state.containers_remaining_on("a").count(), 2);
     cluster.lose_hosts(&["a"]);
     let ids: Vec<&str> = cluster
         .state
-        .remaining_on("a")
+        .containers_remaining_on("a")
         .map(|container| container.id.as_str())
         .collect();
     assert_eq!(ids, ["own"]);

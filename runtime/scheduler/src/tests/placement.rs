@@ -5,7 +5,8 @@ use serde_json::json;
 
 use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
 use crate::{
-    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host, submit, withdraw,
+    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host, submit,
+    withdraw_request,
 };
 
 fn replica(name: &str) -> Request {
@@ -23,28 +24,28 @@ fn with_port(name: &str) -> Request {
 
 #[test]
 fn spread_prefers_fewest_replicas_then_lowest_utilization() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     assert_eq!(
         cluster.run(&request_with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
         "a"
     );
     assert_eq!(["1", "2", "3"].map(|name| cluster.run(&replica(name))), ["b", "c", "a"]);
-    assert_eq!(cluster.row("1").reasons, ["spread: b of a, b, c"]);
+    assert_eq!(cluster.explain_placement("1").reasons, ["spread: b of a, b, c"]);
     assert_eq!(reserved_by_host(&cluster.state)["a"], (4 * GIB, 0));
 }
 
 #[test]
 fn binpack_fills_one_host_before_the_next() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set(&keys::strategy(), &Strategy::Binpack);
     let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&replica(name)));
     assert_eq!(hosts, ["a", "a", "a", "a", "b"]);
-    assert_eq!(cluster.row("5").reasons, ["1 GiB free: not a"]);
+    assert_eq!(cluster.explain_placement("5").reasons, ["1 GiB free: not a"]);
 }
 
 #[test]
 fn tie_goes_to_the_host_that_received_the_request() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     assert_eq!(cluster.run(&request_with("web", |web| web.asked = "b".to_owned())), "b");
 }
 
@@ -54,7 +55,7 @@ fn each_filter_excludes_a_host_with_a_reason() {
     let cases: [(&str, Change); 11] = [
         ("answers", |cluster, _| cluster.lose_hosts(&["a"])),
         ("answers", |cluster, _| {
-            cluster.put(&keys::of("leases", "a"), Some(AWAY))
+            cluster.put(&keys::document_key("leases", "a"), Some(AWAY))
         }),
         ("neither drained nor paused", |cluster, _| {
             cluster.set_availability("a", Availability::Pause)
@@ -94,16 +95,19 @@ fn each_filter_excludes_a_host_with_a_reason() {
         }),
     ];
     for (description, change) in cases {
-        let (mut cluster, mut request) = (Cluster::of(&["a", "b"]), named_request("web"));
+        let (mut cluster, mut request) = (Cluster::with_hosts(&["a", "b"]), named_request("web"));
         change(&mut cluster, &mut request);
         assert_eq!(cluster.run(&request), "b", "{description}");
-        assert_eq!(cluster.row("web").reasons, [format!("{description}: not a")]);
+        assert_eq!(
+            cluster.explain_placement("web").reasons,
+            [format!("{description}: not a")]
+        );
     }
 }
 
 #[test]
 fn unschedulable_request_is_rejected_with_all_reasons() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.label("c", "storage", "ssd");
     let description = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
     let db = request_with("db", |db| {
@@ -121,7 +125,7 @@ fn unschedulable_request_is_rejected_with_all_reasons() {
 
 #[test]
 fn soft_rule_applies_only_if_a_host_satisfies_it() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     assert_eq!(cluster.run(&prefer_host("1", "b")), "b");
     assert_eq!(cluster.run(&prefer_host("2", "b")), "b");
     assert_eq!(cluster.run(&prefer_host("3", "nowhere")), "a");
@@ -129,7 +133,7 @@ fn soft_rule_applies_only_if_a_host_satisfies_it() {
 
 #[test]
 fn affinities_match_names_labels_and_images() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let mut db = prefer_host("db", "b");
     db.create = json!({"Labels": {"role": "db"}});
     cluster.run(&db);
@@ -155,7 +159,7 @@ fn affinities_match_names_labels_and_images() {
 
 #[test]
 fn a_volume_with_data_pins_a_container_to_its_host() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let pinned = |name| {
         request_with(name, |request| {
             request.pins.push(Pin {
@@ -176,17 +180,17 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
 
 #[test]
 fn requests_in_one_round_are_colocated_with_the_first_user_of_their_network() {
-    let mut cluster = Cluster::of(&["a", "b", "c"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for (name, host) in [("1", "b"), ("2", "a"), ("3", "c")] {
         cluster.write(&submit(name, &in_network(name, host)));
     }
     cluster.wait(0);
-    assert_eq!(["1", "2", "3"].map(|id| cluster.row(id).host), ["b"; 3]);
+    assert_eq!(["1", "2", "3"].map(|id| cluster.explain_placement(id).host), ["b"; 3]);
 }
 
 #[test]
 fn port_is_reusable_in_the_same_compose_slot_or_after_its_holder_exits() {
-    let mut cluster = Cluster::of(&["a"]);
+    let mut cluster = Cluster::with_hosts(&["a"]);
     let in_slot = |name| Request {
         slot: "shop/web/1".to_owned(),
         ..with_port(name)
@@ -205,22 +209,22 @@ fn port_is_reusable_in_the_same_compose_slot_or_after_its_holder_exits() {
 
 #[test]
 fn container_names_are_unique() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.write(&submit("first", &named_request("web")));
     assert_eq!(
-        cluster.run_as("second", &named_request("web")),
+        cluster.run_with_id("second", &named_request("web")),
         Rejection::name_in_use("web", "first")
     );
-    cluster.put(&keys::of("names", "db"), Some("first"));
+    cluster.put(&keys::document_key("names", "db"), Some("first"));
     assert!(cluster.run(&named_request("db")).contains("is being renamed"));
 }
 
 #[test]
 fn failing_host_is_skipped_unless_the_error_is_a_client_error() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.broken.insert("a", 500);
     assert_eq!(cluster.run(&named_request("1")), "b");
-    assert_eq!(cluster.row("1").reasons, ["a is broken: not a"]);
+    assert_eq!(cluster.explain_placement("1").reasons, ["a is broken: not a"]);
     cluster.broken.insert("a", 400);
     assert_eq!(cluster.run(&named_request("2")), "a is broken");
     assert_eq!(cluster.state.rejections["2"].status, 400);
@@ -228,15 +232,15 @@ fn failing_host_is_skipped_unless_the_error_is_a_client_error() {
 
 #[test]
 fn host_that_does_not_claim_a_request_is_skipped() {
-    let mut cluster = Cluster::of(&["a", "b"]);
+    let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.stalled.insert("a");
     cluster.write(&submit("web", &named_request("web")));
     cluster.wait(0);
-    assert_eq!(cluster.row("web").host, "a");
+    assert_eq!(cluster.explain_placement("web").host, "a");
     cluster.wait(2_000);
     assert_eq!(cluster.steps, ["b Create web"]);
     assert!(
-        !cluster.write(&withdraw("web")),
+        !cluster.write(&withdraw_request("web")),
         "a host has already claimed the request"
     );
 }
@@ -244,7 +248,7 @@ fn host_that_does_not_claim_a_request_is_skipped() {
 #[test]
 fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
     let names: Vec<String> = (0..100).map(|number| format!("h{number}")).collect();
-    let mut cluster = Cluster::of(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut cluster = Cluster::with_hosts(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for number in 0..1_000 {
         let request = request_with(&format!("c{number}"), |request| {
             request.requirements.reserved.memory = 1
@@ -259,20 +263,20 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
             .values()
             .all(|reserved| *reserved == (10, 0))
     );
-    assert!(cluster.row("c0").reasons[0].ends_with("and 92 more"));
+    assert!(cluster.explain_placement("c0").reasons[0].ends_with("and 92 more"));
     assert_eq!(cluster.decide(), []);
 }
 
 #[test]
 fn removed_container_is_ignored_in_a_stale_host_status() {
-    let mut cluster = Cluster::of(&["a"]);
+    let mut cluster = Cluster::with_hosts(&["a"]);
     cluster.run(&named_request("kept"));
     let listed = ["kept", "removed", "own"].map(|id| serde_json::json!({ "Id": id }));
     let status = serde_json::json!({ "containers": listed, "placed": ["kept", "removed"] });
-    cluster.set(&crate::keys::of("status", "a"), &status);
+    cluster.set(&crate::keys::document_key("status", "a"), &status);
     let ids: Vec<&str> = cluster
         .state
-        .listed_on("a")
+        .containers_listed_on("a")
         .map(|container| container.id.as_str())
         .collect();
     assert_eq!(ids, ["kept", "own"]);

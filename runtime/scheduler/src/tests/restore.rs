@@ -3,12 +3,12 @@
 use berth_wire::cluster::Availability;
 
 use super::cluster::{Cluster, prefer_host};
-use crate::{keys, move_order, retire, submit};
+use crate::{force_remove_container, keys, move_order, submit};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
 fn web_on_a() -> Cluster {
-    let mut cluster = Cluster::of(&HOSTS);
+    let mut cluster = Cluster::with_hosts(&HOSTS);
     assert_eq!(cluster.run(&prefer_host("web", "a")), "a");
     cluster
 }
@@ -24,20 +24,20 @@ fn move_web(cluster: &mut Cluster, to: &str) {
 }
 
 fn remove(cluster: &mut Cluster, id: &str) {
-    assert!(cluster.write(&retire(&cluster.state, id, false).unwrap()));
+    assert!(cluster.write(&force_remove_container(&cluster.state, id, false).unwrap()));
     cluster.wait(0);
 }
 
 #[test]
 fn a_drain_in_the_backup_moves_nothing() {
-    let mut cluster = Cluster::of(&HOSTS);
+    let mut cluster = Cluster::with_hosts(&HOSTS);
     cluster.set_availability("a", Availability::Drain);
     let backup = cluster.backup();
     cluster.set_availability("a", Availability::Active);
     cluster.run(&prefer_host("web", "a"));
     cluster.restore(backup);
     start(&mut cluster, &HOSTS);
-    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
     assert_eq!(cluster.state.availability("a"), Availability::Pause);
 }
 
@@ -69,13 +69,13 @@ fn a_restore_at_any_step_of_a_move_leaves_one_instance() {
         (0..steps).for_each(|_| _ = cluster.step());
         cluster.restore(cluster.backup());
         start(&mut cluster, &HOSTS);
-        assert_eq!(cluster.running("web").len(), 1, "{steps}: {:?}", cluster.steps);
+        assert_eq!(cluster.hosts_running("web").len(), 1, "{steps}: {:?}", cluster.steps);
     }
 }
 
 #[test]
 fn a_request_in_the_backup_creates_nothing() {
-    let mut cluster = Cluster::of(&HOSTS);
+    let mut cluster = Cluster::with_hosts(&HOSTS);
     cluster.write(&submit("web", &prefer_host("web", "a")));
     cluster.restore(cluster.backup());
     start(&mut cluster, &HOSTS);
@@ -95,7 +95,7 @@ fn a_removal_reaches_an_instance_that_is_newer_than_the_backup() {
         start(&mut cluster, &["c"]);
         remove(&mut cluster, "web");
         start(&mut cluster, &HOSTS);
-        assert!(cluster.running("web").is_empty(), "{moves:?}");
+        assert!(cluster.hosts_running("web").is_empty(), "{moves:?}");
         assert!(cluster.state.containers.is_empty() && cluster.state.evictions.is_empty());
     }
 }
@@ -105,18 +105,18 @@ fn confirmed_container_wins_a_name_conflict_after_restore() {
     let mut cluster = web_on_a();
     let backup = cluster.backup();
     remove(&mut cluster, "web");
-    cluster.run_as("successor", &prefer_host("web", "b"));
+    cluster.run_with_id("successor", &prefer_host("web", "b"));
     cluster.restore(backup);
     start(&mut cluster, &["b", "c"]);
     assert_eq!(Vec::from_iter(cluster.state.containers.keys()), ["successor"]);
-    cluster.put(&keys::of("hosts", "a"), None);
+    cluster.put(&keys::document_key("hosts", "a"), None);
     cluster.wait(0);
-    assert!(cluster.running("web").is_empty());
+    assert!(cluster.hosts_running("web").is_empty());
 }
 
 #[test]
 fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
-    let mut cluster = Cluster::of(&HOSTS);
+    let mut cluster = Cluster::with_hosts(&HOSTS);
     let backup = cluster.backup();
     cluster.run(&prefer_host("web", "a"));
     cluster.lose_hosts(&["a"]);
@@ -124,15 +124,15 @@ fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
     start(&mut cluster, &["b", "c"]);
     remove(&mut cluster, "web");
     start(&mut cluster, &["a"]);
-    assert!(cluster.running("web").is_empty() && cluster.state.evictions.is_empty());
+    assert!(cluster.hosts_running("web").is_empty() && cluster.state.evictions.is_empty());
 }
 
 /// Moves `web` until it runs on host b, then loses b before it has claimed the container.
 fn abort_a_move(cluster: &mut Cluster) {
     move_web(cluster, "b");
-    assert!((0..10).any(|_| cluster.step() && cluster.running("web") == ["b"]));
+    assert!((0..10).any(|_| cluster.step() && cluster.hosts_running("web") == ["b"]));
     cluster.lose_hosts(&["b"]);
-    assert_eq!(cluster.row("web").host, "a");
+    assert_eq!(cluster.explain_placement("web").host, "a");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn an_eviction_in_the_backup_spares_the_instance_of_a_later_move() {
     cluster.wait(0);
     cluster.restore(backup);
     start(&mut cluster, &HOSTS);
-    assert_eq!(cluster.running("web"), ["b"]);
+    assert_eq!(cluster.hosts_running("web"), ["b"]);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn the_instance_of_an_aborted_move_does_not_replace_the_original() {
     cluster.restore(backup);
     start(&mut cluster, &["a", "c"]);
     start(&mut cluster, &["b"]);
-    assert_eq!(cluster.running("web"), ["a"]);
+    assert_eq!(cluster.hosts_running("web"), ["a"]);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn removing_a_replaced_instance_removes_its_successor_too() {
     let mut cluster = web_on_a();
     let backup = cluster.backup();
     cluster.lose_hosts(&["a"]);
-    assert_eq!(cluster.row("web").host, "b");
+    assert_eq!(cluster.explain_placement("web").host, "b");
     cluster.restore(backup);
     start(&mut cluster, &["a", "c"]);
     cluster
@@ -177,7 +177,7 @@ fn removing_a_replaced_instance_removes_its_successor_too() {
         .observed = None;
     cluster.wait(0);
     start(&mut cluster, &["b"]);
-    assert!(cluster.running("web").is_empty());
+    assert!(cluster.hosts_running("web").is_empty());
 }
 
 #[test]
@@ -196,5 +196,5 @@ fn a_replaced_instance_that_was_removed_before_the_restore_spares_its_successor(
     cluster.restore(backup);
     start(&mut cluster, &["a", "c"]);
     start(&mut cluster, &["b"]);
-    assert_eq!(cluster.running("web"), ["b"]);
+    assert_eq!(cluster.hosts_running("web"), ["b"]);
 }

@@ -54,8 +54,8 @@ impl<R: Read + Seek> Reader<R> {
     pub(crate) fn new(mut file: R, bytes: u64) -> Result<Self, ReadError> {
         // Require both meta pages to be valid. bbolt would fall back to the other one, silently reverting to
         // an earlier state.
-        let first = meta(&mut file, bytes, 0, 0)?;
-        let second = meta(&mut file, bytes, 1, first.page_bytes)?;
+        let first = read_meta_page(&mut file, bytes, 0, 0)?;
+        let second = read_meta_page(&mut file, bytes, 1, first.page_bytes)?;
         if second.page_bytes != first.page_bytes {
             return Err(corrupt_page(1, "the meta pages disagree on the page size"));
         }
@@ -117,7 +117,7 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     fn visit_tree(&mut self, page: u64, depth: usize, visit: &mut EntryVisitor<'_>) -> Result<(), ReadError> {
-        let node = self.node(page)?;
+        let node = self.read_node(page)?;
         if read_u16(&node, 8) != BRANCH {
             return visit_leaf(page, &node, visit);
         }
@@ -150,7 +150,7 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// Reads a page together with its overflow pages.
-    fn node(&mut self, page: u64) -> Result<Vec<u8>, ReadError> {
+    fn read_node(&mut self, page: u64) -> Result<Vec<u8>, ReadError> {
         let page_bytes = self.meta.page_bytes;
         self.mark_visited(page, page)?;
         self.file.seek(SeekFrom::Start(page * page_bytes))?;
@@ -183,7 +183,7 @@ impl<R: Read + Seek> Reader<R> {
     }
 }
 
-fn meta(file: &mut (impl Read + Seek), bytes: u64, page: u64, offset: u64) -> Result<Meta, ReadError> {
+fn read_meta_page(file: &mut (impl Read + Seek), bytes: u64, page: u64, offset: u64) -> Result<Meta, ReadError> {
     let mut header = [0; HEADER_BYTES + META_BYTES + 8];
     let expected = offset + header.len() as u64;
     if expected > bytes {

@@ -65,9 +65,9 @@ impl<W: Write> Writer<W> {
     /// Starts a file. `layout` is the result of [`Writer::finish`] for the same contents.
     pub(crate) fn new(mut out: W, layout: Layout) -> io::Result<Self> {
         for page in 0..FREE_LIST_PAGE {
-            out.write_all(&padded(meta(page, layout)))?;
+            out.write_all(&pad_to_page(encode_meta_page(page, layout)))?;
         }
-        out.write_all(&padded(page_header(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
+        out.write_all(&pad_to_page(page_header(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
         Ok(Self {
             out,
             next_page: FREE_LIST_PAGE + 1,
@@ -166,7 +166,7 @@ impl<W: Write> Writer<W> {
         let count = u16::try_from(elements.len()).map_err(io::Error::other)?;
         let page = self.next_page;
         let header = page_header(page, if level == 0 { LEAF } else { BRANCH }, count, pages - 1);
-        self.out.write_all(&padded([header, table, data].concat()))?;
+        self.out.write_all(&pad_to_page([header, table, data].concat()))?;
         self.next_page += u64::from(pages);
         let first = elements.into_iter().next();
         Ok((first.map(|first| first.key).unwrap_or_default(), page))
@@ -185,7 +185,7 @@ fn page_header(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
 }
 
 /// Encodes a meta page. Its transaction id equals its page id, as in a new bbolt file.
-fn meta(page: u64, layout: Layout) -> Vec<u8> {
+fn encode_meta_page(page: u64, layout: Layout) -> Vec<u8> {
     let mut meta = page_header(page, META, 0, 0);
     let page_bytes = to_u32(PAGE_BYTES).unwrap_or_default();
     meta.extend([MAGIC, VERSION, page_bytes, 0].into_iter().flat_map(u32::to_le_bytes));
@@ -195,7 +195,7 @@ fn meta(page: u64, layout: Layout) -> Vec<u8> {
     meta
 }
 
-fn padded(mut bytes: Vec<u8>) -> Vec<u8> {
+fn pad_to_page(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES), 0);
     bytes
 }

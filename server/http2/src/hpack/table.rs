@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 pub(crate) const TABLE_BYTES: usize = 4_096;
 
 /// The static table (RFC 7541, appendix A).
-const STATIC: [(&str, &str); 61] = [
+const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),
@@ -97,10 +97,10 @@ impl Table {
     /// Looks up a name and value by 1-based index.
     pub(super) fn get(&self, index: usize) -> Option<(&[u8], &[u8])> {
         let offset = index.checked_sub(1)?;
-        match STATIC.get(offset) {
+        match STATIC_TABLE.get(offset) {
             Some((name, value)) => Some((name.as_bytes(), value.as_bytes())),
             None => {
-                let (name, value) = self.dynamic.get(offset - STATIC.len())?;
+                let (name, value) = self.dynamic.get(offset - STATIC_TABLE.len())?;
                 Some((name, value))
             }
         }

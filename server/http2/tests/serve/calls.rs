@@ -74,7 +74,7 @@ async fn concurrent_calls_work_with_any_window_socket_and_table_size() {
         for _ in 0..2 {
             join_all(lengths.map(|length| assert_echoes(&client, length))).await;
         }
-        assert_eq!(server.calls(), 0);
+        assert_eq!(server.live_call_count(), 0);
     }
 }
 
@@ -145,10 +145,10 @@ async fn stalled_calls_do_not_block_other_calls() {
             .send_data(vec![0; 2 << 20].into(), false)
             .expect("a request");
         settle().await;
-        assert_eq!(server.calls(), 2);
+        assert_eq!(server.live_call_count(), 2);
         if round == 1 {
             assert_eq!(
-                server.chunks(),
+                server.pulled_chunk_count(),
                 65_535_usize.div_ceil(CHUNK_BYTES),
                 "only what fills the window"
             );
@@ -158,7 +158,7 @@ async fn stalled_calls_do_not_block_other_calls() {
         not_reading.1.send_reset(Reason::CANCEL);
         drop((unread, not_reading));
         settle().await;
-        assert_eq!(server.calls(), 0);
+        assert_eq!(server.live_call_count(), 0);
     }
 }
 

@@ -100,7 +100,7 @@ async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
             b"one two",
             "in chunks of {size}"
         );
-        assert_eq!(server.calls(), 0);
+        assert_eq!(server.live_call_count(), 0);
     }
 }
 
@@ -168,7 +168,7 @@ async fn stream_error_resets_only_that_stream() {
         let next = [call(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
         socket.write_all(&next).await.expect("a write");
         assert_eq!(read_payloads(&mut socket, DATA).await, [b"next"], "case {number}");
-        assert_eq!(server.calls(), 0);
+        assert_eq!(server.live_call_count(), 0);
     }
 }
 
@@ -183,7 +183,7 @@ async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
         .await
         .expect("a write");
     assert_eq!(read_payloads(&mut socket, RST_STREAM).await, [[0, 0, 0, 7]; 2]);
-    assert_eq!(server.calls(), 10_000);
+    assert_eq!(server.live_call_count(), 10_000);
 }
 
 #[tokio::test(start_paused = true)]
@@ -259,7 +259,7 @@ async fn a_call_is_dropped_at_its_deadline() {
         .await
         .expect("a write");
     read_frames(&mut socket).await;
-    assert_eq!(server.calls(), 2);
+    assert_eq!(server.live_call_count(), 2);
     let ends = read_payloads(&mut socket, HEADERS).await;
     assert_eq!(
         String::from_utf8_lossy(&ends.concat())
@@ -267,7 +267,7 @@ async fn a_call_is_dropped_at_its_deadline() {
             .count(),
         2
     );
-    assert_eq!(server.calls(), 0);
+    assert_eq!(server.live_call_count(), 0);
 }
 
 /// Mutates payloads inside well-formed frames, so that most inputs get past the framing layer.

@@ -88,12 +88,12 @@ impl Server {
     }
 
     /// The number of live calls. Valid only while the connection is open.
-    pub(crate) fn calls(&self) -> usize {
+    pub(crate) fn live_call_count(&self) -> usize {
         Arc::strong_count(&self.service.chunks) - 2
     }
 
     /// The total number of chunks pulled from all response streams.
-    pub(crate) fn chunks(&self) -> usize {
+    pub(crate) fn pulled_chunk_count(&self) -> usize {
         self.service.chunks.load(Ordering::Relaxed)
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Maximum changes queued per span. Beyond that, the slowest watches fall back to scanning the history.
-const MAX_QUEUED: usize = 1_000;
+const MAX_QUEUED_CHANGES: usize = 1_000;
 
 /// The parameters of a watch's request for a batch of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) struct Feed {
 impl Feed {
     /// Registers a reader starting at `from`. If the queue has dropped part of that revision, the watch must
     /// scan the history instead.
-    pub(super) fn join(&mut self, from: i64) -> WatchCursor {
+    pub(super) fn add_reader(&mut self, from: i64) -> WatchCursor {
         if from <= self.dropped {
             return WatchCursor::Behind(from);
         }
@@ -50,7 +50,7 @@ impl Feed {
     }
 
     /// Unregisters a reader that joined at this revision.
-    pub(super) fn leave(&mut self, from: i64) {
+    pub(super) fn remove_reader(&mut self, from: i64) {
         let Some(count) = self.readers.get_mut(&from) else {
             return;
         };
@@ -62,7 +62,7 @@ impl Feed {
     }
 
     /// Whether the queue still has everything for a watch that joined at this revision.
-    pub(super) fn serves(&self, from: i64) -> bool {
+    pub(super) fn can_serve_from(&self, from: i64) -> bool {
         self.readers.contains_key(&from)
     }
 
@@ -72,7 +72,7 @@ impl Feed {
         }
         self.cached_batch = None;
         self.queue.push_back(change.clone());
-        while self.queue.len() > MAX_QUEUED {
+        while self.queue.len() > MAX_QUEUED_CHANGES {
             self.dropped = self.readers.pop_first().map_or(self.dropped, |(from, _)| from);
             self.trim();
         }
@@ -98,7 +98,7 @@ impl Feed {
     }
 
     /// The queued changes at or after a revision.
-    pub(super) fn since(&self, from: i64) -> impl ExactSizeIterator<Item = &Change> {
+    pub(super) fn changes_since(&self, from: i64) -> impl ExactSizeIterator<Item = &Change> {
         self.queue.range(self.position(from)..)
     }
 

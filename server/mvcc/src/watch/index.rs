@@ -29,7 +29,7 @@ impl FeedIndex {
     }
 
     /// The cost of one [`FeedIndex::find`] call.
-    pub(super) fn steps(&self) -> usize {
+    pub(super) fn lookup_cost(&self) -> usize {
         self.ranges.len() + self.prefixes.len()
     }
 

@@ -1,7 +1,7 @@
 //! An index of the keys changed in each block of the history. Watches resuming from old revisions share it to
 //! skip irrelevant blocks.
 
-use super::MAX_SCANNED;
+use super::MAX_SCANNED_CHANGES;
 use crate::key::SharedKey;
 use crate::keyspace::Keyspace;
 use crate::span::Span;
@@ -34,7 +34,7 @@ impl HistorySummary {
                 _ if has_built => break,
                 next => {
                     let until = next.map_or(i64::MAX, |(_, block)| block.first);
-                    let Some((end, block)) = build(keyspace, from, until) else {
+                    let Some((end, block)) = build_block(keyspace, from, until) else {
                         return ControlFlow::Continue(from);
                     };
                     has_built = true;
@@ -58,10 +58,10 @@ impl HistorySummary {
 
 /// Builds the block that starts at `first` and ends no later than `until`. `None` if too little history
 /// remains for a full block.
-fn build(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
+fn build_block(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
     let last = keyspace
         .history
-        .revision_at(keyspace.history.position(first) + MAX_SCANNED)?;
+        .revision_at(keyspace.history.position(first) + MAX_SCANNED_CHANGES)?;
     let end = until.min(last + 1);
     let versions = keyspace.changes_since(first).map(|change| &change.version);
     let versions = versions.take_while(|version| version.mod_revision() < end);
@@ -88,7 +88,7 @@ mod tests {
         for revision in 2..=20_000 {
             let key = if quiet.contains(&revision) { "quiet/a" } else { "busy" };
             keyspace
-                .txn(&TxnRequest::only(PutRequest {
+                .txn(&TxnRequest::with_single_operation(PutRequest {
                     key: key.into(),
                     ..PutRequest::default()
                 }))

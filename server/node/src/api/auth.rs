@@ -113,7 +113,7 @@ pub(crate) fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
 }
 
 /// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled.
-pub(crate) async fn by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, KeysError> {
+pub(crate) async fn authenticate_by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, KeysError> {
     let credentials = RequestCredentials {
         headers,
         cert_name: None,
@@ -138,7 +138,7 @@ pub(crate) async fn principal(
     }
     match basic::read(credentials.headers) {
         BasicAuth::Absent => {
-            let principal = by_certificate(auth, credentials.cert_name);
+            let principal = authenticate_by_certificate(auth, credentials.cert_name);
             Ok((published, principal))
         }
         BasicAuth::Malformed => Err(unauthorized()),
@@ -167,7 +167,7 @@ fn find_user<'a>(auth: &'a Auth, name: &[u8]) -> Option<&'a Arc<User>> {
 }
 
 /// As in etcd 3.4, a certificate that matches no user is treated as no credentials.
-pub(crate) fn by_certificate(auth: &Auth, cert_name: Option<&str>) -> Principal {
+pub(crate) fn authenticate_by_certificate(auth: &Auth, cert_name: Option<&str>) -> Principal {
     let user = cert_name.and_then(|name| auth.user(name));
     user.map_or(Principal::Guest, |user| Principal::User(Arc::clone(user)))
 }

@@ -111,7 +111,7 @@ pub(crate) async fn read(
     let expected = announced.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(limit);
     let mut upload = Upload::new(account, expected);
     while let Some(data) = upload
-        .receive(next(&mut incoming))
+        .receive(next_data_frame(&mut incoming))
         .await
         .map_err(|_| FormError::Stalled)??
     {
@@ -143,7 +143,7 @@ fn drain_in_background(mut incoming: Incoming) {
 
 /// Drains an unused body so that the connection can be reused. Beyond [`MAX_IGNORED_BYTES`], the connection
 /// is closed instead.
-pub(crate) async fn ignore(mut incoming: Incoming, expects_continue: bool) {
+pub(crate) async fn drain_unused(mut incoming: Incoming, expects_continue: bool) {
     if !expects_continue {
         discard(&mut incoming, MAX_IGNORED_BYTES).await;
     }
@@ -152,7 +152,7 @@ pub(crate) async fn ignore(mut incoming: Incoming, expects_continue: bool) {
 async fn discard(incoming: &mut Incoming, limit: u64) {
     let mut discarded = 0;
     while discarded <= limit {
-        match next(incoming).await {
+        match next_data_frame(incoming).await {
             Ok(Some(data)) => discarded += data.len() as u64,
             Ok(None) | Err(_) => return,
         }
@@ -160,7 +160,7 @@ async fn discard(incoming: &mut Incoming, limit: u64) {
 }
 
 /// The next data frame, skipping trailers.
-async fn next(incoming: &mut Incoming) -> Result<Option<Bytes>, FormError> {
+async fn next_data_frame(incoming: &mut Incoming) -> Result<Option<Bytes>, FormError> {
     loop {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *incoming).poll_frame(context)).await;
         match frame {

@@ -56,13 +56,13 @@ impl From<AdmissionError> for KeysError {
 
 impl KeysError {
     /// The HTTP status and the error body.
-    fn parts(self) -> (StatusCode, StoreError) {
+    fn into_status_and_error(self) -> (StatusCode, StoreError) {
         let internal = |cause: &str| StoreError::new(code::RAFT_INTERNAL, cause, 0);
         let form = |cause: &str| StoreError::new(code::INVALID_FORM, cause, 0);
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match self {
-            KeysError::Store(error) => (status_of(error.code), error),
-            KeysError::Reply(ReplyError::Store(error)) => (status_of(error.code), error),
+            KeysError::Store(error) => (status_for_error_code(error.code), error),
+            KeysError::Reply(ReplyError::Store(error)) => (status_for_error_code(error.code), error),
             KeysError::Reply(error) => (reply_error_status(&error), internal(&format!("etcdserver: {error}"))),
             KeysError::Rejected(AdmissionError::DiskFull) => (
                 unavailable,
@@ -97,7 +97,7 @@ impl KeysError {
 
     /// Builds the error response. `X-Etcd-Index` matches the body's index, and there are no Raft headers.
     pub(crate) fn into_api_response(self, cluster_id: &HeaderValue) -> ApiResponse {
-        let (status, error) = self.parts();
+        let (status, error) = self.into_status_and_error();
         let mut response = ApiResponse::new(Body::Full(keys_render::error(&error).into()));
         *response.status_mut() = status;
         let headers = response.headers_mut();
@@ -117,7 +117,7 @@ pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreEr
 }
 
 /// The HTTP status for a v2 error code; defaults to 400.
-fn status_of(number: u16) -> StatusCode {
+fn status_for_error_code(number: u16) -> StatusCode {
     match number {
         code::KEY_NOT_FOUND => StatusCode::NOT_FOUND,
         code::COMPARE_FAILED | code::KEY_EXISTS => StatusCode::PRECONDITION_FAILED,
@@ -135,7 +135,7 @@ fn status_of(number: u16) -> StatusCode {
 /// Returns 500 if the write's outcome is unknown, and another status if it definitely had no effect.
 fn reply_error_status(error: &ReplyError) -> StatusCode {
     match error {
-        ReplyError::Store(refused) => status_of(refused.code),
+        ReplyError::Store(refused) => status_for_error_code(refused.code),
         ReplyError::TimedOut | ReplyError::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
         ReplyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ReplyError::NoLeader | ReplyError::Overloaded | ReplyError::Dropped | ReplyError::Superseded => {
@@ -145,7 +145,7 @@ fn reply_error_status(error: &ReplyError) -> StatusCode {
 }
 
 /// A short plain-text response.
-pub(crate) fn plain(status: StatusCode, text: &'static str) -> ApiResponse {
+pub(crate) fn plain_text_response(status: StatusCode, text: &'static str) -> ApiResponse {
     let mut response = ApiResponse::new(Body::Full(Bytes::from_static(text.as_bytes())));
     *response.status_mut() = status;
     if !text.is_empty() {
@@ -156,7 +156,7 @@ pub(crate) fn plain(status: StatusCode, text: &'static str) -> ApiResponse {
 
 /// A 405 response.
 pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
-    let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    let mut response = plain_text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     let headers = response.headers_mut();
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if !allow.is_empty() {
@@ -167,24 +167,24 @@ pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
 
 /// A 400 response for an invalid percent escape in the path.
 pub(crate) fn malformed_path() -> ApiResponse {
-    malformed("400 Bad Request")
+    bad_request_and_close("400 Bad Request")
 }
 
 /// A 400 response if the `Host` header is repeated, or missing in HTTP/1.1.
 pub(crate) fn malformed_host<B>(request: &Request<B>) -> Option<ApiResponse> {
     let mut hosts = request.headers().get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
-        (Some(_), Some(_)) => Some(malformed("400 Bad Request")),
+        (Some(_), Some(_)) => Some(bad_request_and_close("400 Bad Request")),
         (None, _) if request.version() == Version::HTTP_11 => {
-            Some(malformed("400 Bad Request: missing required Host header"))
+            Some(bad_request_and_close("400 Bad Request: missing required Host header"))
         }
         (Some(_), None) | (None, _) => None,
     }
 }
 
 /// A 400 response that closes the connection, since further input cannot be trusted.
-fn malformed(text: &'static str) -> ApiResponse {
-    let mut response = plain(StatusCode::BAD_REQUEST, text);
+fn bad_request_and_close(text: &'static str) -> ApiResponse {
+    let mut response = plain_text_response(StatusCode::BAD_REQUEST, text);
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);
     response
@@ -196,7 +196,7 @@ pub(crate) fn redirect(path: &str, query: Option<&str>, method: &Method) -> ApiR
         Some(query) if !query.is_empty() => format!("{path}?{query}"),
         Some(_) | None => path.to_owned(),
     };
-    let mut response = plain(StatusCode::MOVED_PERMANENTLY, "");
+    let mut response = plain_text_response(StatusCode::MOVED_PERMANENTLY, "");
     if method == Method::GET || method == Method::HEAD {
         let link = location
             .replace('&', "&amp;")
@@ -290,7 +290,7 @@ impl IntoResponse for RouteError {
                 return message_response(StatusCode::BAD_REQUEST, &message);
             }
             RouteError::Failed(failure) => {
-                let (status, error) = failure.parts();
+                let (status, error) = failure.into_status_and_error();
                 let text = match status {
                     StatusCode::INTERNAL_SERVER_ERROR => "Internal Server Error",
                     _ => &error.cause,
@@ -335,7 +335,7 @@ impl IntoResponse for RouteError {
 
 fn message_response(status: StatusCode, message: &str) -> Response {
     let mut body = b"{\"message\":".to_vec();
-    json::text(&mut body, message.as_bytes());
+    json::write_string(&mut body, message.as_bytes());
     body.push(b'}');
     (status, [(header::CONTENT_TYPE, JSON)], body).into_response()
 }
@@ -383,7 +383,7 @@ impl IntoResponse for LockError {
                 (StatusCode::BAD_REQUEST, text, index, keys_render::error(&error)).into_response()
             }
             LockError::NotPermitted(failure) => {
-                let (status, error) = failure.parts();
+                let (status, error) = failure.into_status_and_error();
                 (status, text, keys_render::error(&error)).into_response()
             }
             LockError::Unreadable => {
@@ -396,7 +396,7 @@ impl IntoResponse for LockError {
                 (status, text, "the lock was not free in time\n").into_response()
             }
             LockError::Failed(failure) => {
-                let (status, error) = failure.parts();
+                let (status, error) = failure.into_status_and_error();
                 // The lock module reports store errors as 500.
                 let status = if status.is_client_error() {
                     StatusCode::INTERNAL_SERVER_ERROR
@@ -410,7 +410,7 @@ impl IntoResponse for LockError {
 }
 
 /// Fails with 405 unless the method is in the comma-separated list.
-pub(crate) fn allow(method: &Method, allow: &'static str) -> Result<(), RouteError> {
+pub(crate) fn require_method(method: &Method, allow: &'static str) -> Result<(), RouteError> {
     if allow.split(',').any(|allowed| allowed == method.as_str()) {
         Ok(())
     } else {

@@ -1,7 +1,7 @@
 //! The response body of a v2 watch.
 
 use crate::api::auth::WatchGuard;
-use crate::budget::Charge;
+use crate::budget::MemoryGuard;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::requests::{Shared, WatchPayload, WatchReceiver};
@@ -18,7 +18,7 @@ pub(crate) struct WatchBody {
     state: Arc<ConnectionState>,
     shared: Arc<Shared>,
     guard: Option<Box<WatchGuard>>,
-    _key: Charge,
+    _key: MemoryGuard,
     /// The approximate number of watchers of the last event.
     receivers: u32,
     done: bool,
@@ -30,7 +30,7 @@ impl WatchBody {
         state: Arc<ConnectionState>,
         shared: Arc<Shared>,
         guard: Option<Box<WatchGuard>>,
-        key: Charge,
+        key: MemoryGuard,
     ) -> WatchBody {
         WatchBody {
             receiver,
@@ -60,8 +60,8 @@ impl WatchBody {
         self.done = notice.last;
         let text = match notice.payload {
             WatchPayload::Event(rendered) => {
-                self.receivers = rendered.receivers();
-                rendered.text()
+                self.receivers = rendered.watcher_count();
+                rendered.to_json()
             }
             WatchPayload::Progress(index) => keys_render::progress(index).into(),
         };

@@ -50,13 +50,13 @@ impl History for EtcdHistory<'_> {
             main: version.mod_revision(),
             sub: version.sub_revision().into(),
             is_tombstone: version.is_tombstone(),
-            kv: version.message(),
+            kv: version.to_key_value(),
         })
     }
 }
 
 /// Everything in the store except the keys, in etcd's format.
-pub(crate) fn tables(view: &View) -> Tables {
+pub(crate) fn export_tables(view: &View) -> Tables {
     let auth = view.auth();
     let leases = view.v3().leases();
     let role = |name: &str| berth_bolt::Role {
@@ -67,12 +67,12 @@ pub(crate) fn tables(view: &View) -> Tables {
         compacted: EtcdHistory(view.v3()).compacted(),
         leases: leases.map(|(id, lease)| Lease { id, ttl: lease.ttl }).collect(),
         is_auth_enabled: auth.is_enabled(),
-        users: users(auth),
+        users: export_users(auth),
         roles: auth.role_names().into_iter().map(role).collect(),
     }
 }
 
-fn users(auth: &Auth) -> Vec<berth_bolt::User> {
+fn export_users(auth: &Auth) -> Vec<berth_bolt::User> {
     let user = |user: berth_store::User| {
         let no_password = user.hash == NO_PASSWORD;
         let mut roles = user.roles.unwrap_or_default();
@@ -94,10 +94,10 @@ pub(super) fn read(file: impl Read + Seek, skip_hash_check: bool) -> Result<(Sto
     import_users(&mut store, &import.tables)?;
     let mut builder = Builder::new(import.revision, import.tables.compacted.unwrap_or(0), 0)?;
     for lease in &import.tables.leases {
-        builder.lease(lease.id, lease.ttl.clamp(1, MAX_LEASE_SECONDS), None)?;
+        builder.add_lease(lease.id, lease.ttl.clamp(1, MAX_LEASE_SECONDS), None)?;
     }
     let digest = import.digest;
-    import.versions(|version| {
+    import.for_each_version(|version| {
         let kv = match version.kv {
             KeyValue { key, .. } if version.is_tombstone => KeyValue {
                 key,
@@ -107,7 +107,7 @@ pub(super) fn read(file: impl Read + Seek, skip_hash_check: bool) -> Result<(Sto
             kv if kv.mod_revision == version.main && kv.version > 0 => kv,
             KeyValue { .. } => return false,
         };
-        u32::try_from(version.sub).is_ok_and(|order| builder.version(&kv, order).is_ok())
+        u32::try_from(version.sub).is_ok_and(|order| builder.add_version(&kv, order).is_ok())
     })?;
     store.set_v3(builder.finish());
     Ok((store, digest))

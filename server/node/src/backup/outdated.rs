@@ -20,26 +20,26 @@ pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
     if let Ok(directory) = Key::parse(DIRECTORY)
         && let Ok(directory) = store.view().get(&directory, true)
     {
-        collect(&directory, &mut keys);
+        collect_key_values(&directory, &mut keys);
     }
     let mut writes = (options.cluster_writes)(&keys);
     writes.push(Write::delete(ENGINE_LEASES.to_owned()));
-    for kind in writes.iter().filter_map(command) {
+    for kind in writes.iter().filter_map(to_store_command) {
         let cluster_ms = store.cluster_ms();
         // Deleting a key that the backup lacks fails, and changes nothing.
         drop(store.apply(&Command { cluster_ms, kind }));
     }
 }
 
-fn collect(node: &NodeView, keys: &mut BTreeMap<String, String>) {
+fn collect_key_values(node: &NodeView, keys: &mut BTreeMap<String, String>) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if let Some(value) = &node.value {
         keys.insert(text(node.key.as_bytes()), text(value));
     }
-    node.nodes.iter().for_each(|child| collect(child, keys));
+    node.nodes.iter().for_each(|child| collect_key_values(child, keys));
 }
 
-fn command(write: &Write) -> Option<Kind> {
+fn to_store_command(write: &Write) -> Option<Kind> {
     Some(match write {
         Write::Set(set) => Kind::Set(Put::file(Key::parse(&set.key).ok()?, set.value.as_bytes())),
         Write::Delete(delete) => Kind::Delete {

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Removes or encrypts the secrets in a copy of the store, and returns whether records were encrypted. `None`
 /// if the key is missing. Blocking.
-pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
+pub(crate) fn protect_secrets(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
     let directory = cluster_directory();
     store.redact(&directory);
     let Some(file) = ca_keys else {
@@ -30,7 +30,7 @@ pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str
         return Some(false);
     }
     let key = derive_keys(file, backup_id).into_iter().next()?;
-    store.replace_values(&directory, |name, value| seal(&key, name, value))?;
+    store.replace_values(&directory, |name, value| encrypt_value(&key, name, value))?;
     Some(true)
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn protect(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str
 pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<Store> {
     derive_keys(ca_keys, backup_id).iter().find_map(|key| {
         let mut store = store.clone();
-        store.replace_values(&cluster_directory(), |name, value| open(key, name, value))?;
+        store.replace_values(&cluster_directory(), |name, value| decrypt_value(key, name, value))?;
         Some(store)
     })
 }
@@ -74,7 +74,7 @@ fn derive_keys(file: &Path, backup_id: &str) -> Vec<LessSafeKey> {
 }
 
 /// Encrypts a value into nonce, ciphertext and tag.
-fn seal(key: &LessSafeKey, name: &Key, value: &[u8]) -> Option<Value> {
+fn encrypt_value(key: &LessSafeKey, name: &Key, value: &[u8]) -> Option<Value> {
     let nonce: [u8; NONCE_LEN] = rand::generate(&rand::SystemRandom::new()).ok()?.expose();
     let mut bytes = value.to_vec();
     key.seal_in_place_append_tag(
@@ -86,7 +86,7 @@ fn seal(key: &LessSafeKey, name: &Key, value: &[u8]) -> Option<Value> {
     Some([&nonce[..], &bytes].concat().into())
 }
 
-fn open(key: &LessSafeKey, name: &Key, sealed: &[u8]) -> Option<Value> {
+fn decrypt_value(key: &LessSafeKey, name: &Key, sealed: &[u8]) -> Option<Value> {
     let (nonce, bytes) = sealed.split_first_chunk()?;
     let mut bytes = bytes.to_vec();
     let value: &[u8] = key

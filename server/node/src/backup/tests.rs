@@ -32,7 +32,7 @@ fn header() -> BackupHeader {
 }
 
 /// A store with `keys` keys, each with a value of `bytes` bytes.
-fn store(keys: u64, bytes: usize) -> Store {
+fn store_with_keys(keys: u64, bytes: usize) -> Store {
     let mut store = Store::new();
     for number in 0..keys {
         let key = Key::parse(format!("/dir/{number}")).unwrap();
@@ -62,7 +62,7 @@ fn read(bytes: &[u8], block: usize) -> Result<(BackupHeader, Store), BackupError
 #[test]
 fn backup_round_trips_with_any_block_size() {
     for (keys, bytes) in [(0, 1), (3, 10), (40, 30_000)] {
-        let store = store(keys, bytes);
+        let store = store_with_keys(keys, bytes);
         let backup = backup_bytes(&store);
         for block_size in [1, 7, 4096, 1 << 20] {
             if block_size == 1 && backup.len() > 100_000 {
@@ -76,7 +76,7 @@ fn backup_round_trips_with_any_block_size() {
 
 #[test]
 fn blocks_stay_small_for_a_large_store() {
-    let store = store(200, 30_000);
+    let store = store_with_keys(200, 30_000);
     let mut body = BackupBody::new(header(), &store);
     let block_sizes: Vec<usize> = std::iter::from_fn(|| body.next_block().map(|block| block.len())).collect();
     assert!(block_sizes.len() > 90, "{}", block_sizes.len());
@@ -88,7 +88,7 @@ fn blocks_stay_small_for_a_large_store() {
 
 #[test]
 fn every_truncation_and_bit_flip_is_detected() {
-    let backup = backup_bytes(&store(3, 10));
+    let backup = backup_bytes(&store_with_keys(3, 10));
     for end in 0..backup.len() {
         let error = read(&backup[..end], 64).unwrap_err();
         let BackupError::Truncated { at } = error else {
@@ -135,7 +135,7 @@ fn arbitrary_input_does_not_panic() {
         b"E\0\0\0\x30",
         b"\xff\xff\xff\xff",
     ];
-    let valid = backup_bytes(&store(2, 5));
+    let valid = backup_bytes(&store_with_keys(2, 5));
     let mut mutator = Mutator::new("backup", vec![valid.clone()], &dictionary, 4096);
     for round in 0..rounds(ROUNDS / 10) {
         let input = mutator.next();
@@ -170,7 +170,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> RestoreOptions {
 fn restored_members_form_one_new_cluster_with_the_data() {
     let scratch = scratch();
     let (file, other) = (scratch.path().join("backup"), scratch.path().join("other"));
-    let store = store(40, 3_000);
+    let store = store_with_keys(40, 3_000);
     fs::write(&file, backup_bytes(&store)).unwrap();
     let second = BackupHeader {
         id: "2".to_owned(),
@@ -205,7 +205,7 @@ fn restored_members_form_one_new_cluster_with_the_data() {
 fn restore_rejects_non_empty_directory_and_corrupt_backup() {
     let scratch = scratch();
     let file = scratch.path().join("backup");
-    let mut bytes = backup_bytes(&store(40, 3_000));
+    let mut bytes = backup_bytes(&store_with_keys(40, 3_000));
     fs::write(&file, &bytes).unwrap();
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     let error = restore(&file, &options(scratch.path(), "a", None)).unwrap_err();
@@ -226,7 +226,7 @@ fn restore_rejects_non_empty_directory_and_corrupt_backup() {
 fn concurrent_restore_to_the_same_directory_fails() {
     let scratch = scratch();
     let file = scratch.path().join("file");
-    fs::write(&file, backup_bytes(&store(10, 100))).unwrap();
+    fs::write(&file, backup_bytes(&store_with_keys(10, 100))).unwrap();
     // Simulate another restore in progress.
     let temp_dir = scratch.path().join("a.restoring");
     fs::create_dir(&temp_dir).unwrap();

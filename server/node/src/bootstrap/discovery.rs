@@ -165,7 +165,7 @@ impl DiscoveryClient {
         if registered.len() < size {
             return Ok(None);
         }
-        members(registered).map(Some)
+        parse_members(registered).map(Some)
     }
 
     /// Polls once, registering this member if necessary. Returns the members if all have registered.
@@ -198,7 +198,7 @@ impl DiscoveryClient {
         if registered.len() < size {
             return Ok(None);
         }
-        members(registered).map(Some)
+        parse_members(registered).map(Some)
     }
 
     /// Member IDs and values, in registration order.
@@ -290,7 +290,7 @@ impl From<tunnel::TunnelError> for DiscoveryError {
     }
 }
 
-fn members(registered: Vec<(String, String)>) -> Result<Vec<InitialMember>, DiscoveryError> {
+fn parse_members(registered: Vec<(String, String)>) -> Result<Vec<InitialMember>, DiscoveryError> {
     let all: Vec<String> = registered.into_iter().map(|(_, value)| value).collect();
     Ok(InitialCluster::parse(&all.join(","))?)
 }

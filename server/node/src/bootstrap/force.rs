@@ -3,7 +3,7 @@
 //! The new cluster gets a new ID, so members of the old one can never talk to it. Log entries not known to be
 //! committed are kept, because they may include acknowledged writes.
 
-use crate::bootstrap::{limits, replica_config};
+use crate::bootstrap::{replica_config, replica_limits};
 use crate::config::NodeConfig;
 use crate::disk::{Disk, OpenedDisk};
 use crate::error::NodeError;
@@ -36,9 +36,10 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
         return Err(NodeError::NothingToForce { path: path() });
     }
     let task_config = config.clone();
-    let opened = blocking(move || Ok(Disk::open(&task_config.data_dir, &crate::disk::NewMember::default())?)).await?;
+    let opened =
+        run_blocking(move || Ok(Disk::open(&task_config.data_dir, &crate::disk::NewMember::default())?)).await?;
     let task_config = config.clone();
-    let (opened, saved_state) = blocking(move || replay_entire_log(opened, &task_config)).await?;
+    let (opened, saved_state) = run_blocking(move || replay_entire_log(opened, &task_config)).await?;
     let OpenedDisk { mut disk, origin, .. } = opened;
     let id = origin.identity.member;
     if saved_state.membership.is_empty() {
@@ -49,7 +50,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     }
     if is_sole_member(&saved_state.membership, id) {
         tracing::info!("--force-new-cluster: already a single-member cluster");
-        return blocking(move || Ok(disk.mark_forced()?)).await;
+        return run_blocking(move || Ok(disk.mark_forced()?)).await;
     }
     if let Some(path) = Disk::forced_marker(&config.data_dir) {
         return Err(NodeError::AlreadyForced { path });
@@ -68,7 +69,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     )
     .await?;
     let persist = single_member_snapshot(&saved_state, id);
-    blocking(move || {
+    run_blocking(move || {
         // Change the cluster ID first: if interrupted, the member is cut off from the old cluster and can be
         // forced again.
         let cluster = disk.leave_cluster(&origin)?;
@@ -84,7 +85,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     .await
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
 ) -> Result<T, NodeError> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -97,7 +98,7 @@ fn replay_entire_log(mut opened: OpenedDisk, config: &NodeConfig) -> Result<(Ope
     let saved = recovered.snapshot.as_ref().map_or(0, |(mark, _)| mark.index);
     let last = recovered.entries.last().map_or(saved, |entry| entry.index);
     recovered.hard_state.commit = last;
-    let mut replica = Replica::new(replica_config(&opened.origin, limits(config))?, recovered)?;
+    let mut replica = Replica::new(replica_config(&opened.origin, replica_limits(config))?, recovered)?;
     for _ in 0..MAX_APPLY_ITERATIONS {
         if replica.status().applied >= last {
             break;
@@ -226,7 +227,7 @@ mod tests {
     }
 
     /// Creates the data directory of one of three members, with a log that is only partly marked committed.
-    fn lone_survivor(dir: &Path) {
+    fn create_surviving_member(dir: &Path) {
         let member = |id| Member {
             name: format!("m{id}"),
             // Nothing listens on this port.
@@ -282,7 +283,7 @@ mod tests {
     #[test]
     fn keeps_entire_log_and_changes_cluster_id() {
         let dir = tempfile::tempdir().expect("a directory");
-        lone_survivor(dir.path());
+        create_surviving_member(dir.path());
         run_force(dir.path()).expect("a new cluster");
         let cluster = assert_forced(dir.path());
         assert_ne!(cluster, 9);
@@ -294,7 +295,7 @@ mod tests {
     #[test]
     fn interrupted_force_can_be_retried() {
         let dir = tempfile::tempdir().expect("a directory");
-        lone_survivor(dir.path());
+        create_surviving_member(dir.path());
         let opened = Disk::open(dir.path(), &NewMember::default()).expect("a directory");
         let interim_id = opened.disk.leave_cluster(&opened.origin).expect("another id");
         drop(opened);

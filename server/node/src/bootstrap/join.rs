@@ -1,6 +1,6 @@
 //! Joining an existing cluster. The flags are validated against the cluster's member list before anything is created.
 
-use crate::bootstrap::sorted;
+use crate::bootstrap::sorted_urls;
 use crate::config::{InitialCluster, InitialMember};
 use crate::disk::{Identity, NewMember};
 use crate::error::BootstrapError;
@@ -66,7 +66,11 @@ fn validate_join(
     is_host: bool,
 ) -> Result<NewMember, BootstrapError> {
     let members: Vec<Member> = info.members.into_iter().map(Member::from).collect();
-    let find_by_urls = |urls: &[String]| members.iter().find(|member| sorted(&member.peer_urls) == sorted(urls));
+    let find_by_urls = |urls: &[String]| {
+        members
+            .iter()
+            .find(|member| sorted_urls(&member.peer_urls) == sorted_urls(urls))
+    };
     let local = find_by_urls(&own.peer_urls).ok_or_else(|| BootstrapError::NotAdded {
         name: own.name.clone(),
         urls: own.peer_urls.join(","),
@@ -131,7 +135,7 @@ fn fill_names(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member>
         let configured = initial
             .members
             .iter()
-            .find(|configured| sorted(&configured.peer_urls) == sorted(&member.peer_urls));
+            .find(|configured| sorted_urls(&configured.peer_urls) == sorted_urls(&member.peer_urls));
         if let (true, Some(configured)) = (member.name.is_empty(), configured) {
             member.name.clone_from(&configured.name);
         }
@@ -145,7 +149,7 @@ mod tests {
     use crate::config::InitialCluster;
     use crate::peers::{ClusterInfo, MemberInfo};
 
-    fn info(token: Option<&str>, members: &[(u64, &str, &str)]) -> ClusterInfo {
+    fn cluster_info(token: Option<&str>, members: &[(u64, &str, &str)]) -> ClusterInfo {
         ClusterInfo {
             cluster: 7,
             token: token.map(str::to_owned),
@@ -181,11 +185,11 @@ mod tests {
 
     #[test]
     fn matching_flags_adopt_cluster_ids() {
-        let response = info(Some("t"), &[(4, "a", "http://h:1"), (5, "", "http://h:2/")]);
+        let response = cluster_info(Some("t"), &[(4, "a", "http://h:1"), (5, "", "http://h:2/")]);
         let names = || vec!["a".to_owned(), "b".to_owned()];
         assert_eq!(check(TWO, "t", response.clone()), Ok((5, names())));
         assert_eq!(check(TWO, "etcd-cluster", response), Ok((5, names())));
-        let unknown = info(None, &[(4, "", "http://h:1"), (5, "", "http://h:2")]);
+        let unknown = cluster_info(None, &[(4, "", "http://h:1"), (5, "", "http://h:2")]);
         assert_eq!(check(TWO, "t", unknown), Ok((5, names())));
     }
 
@@ -196,7 +200,7 @@ mod tests {
             token: "t".to_owned(),
             existing: true,
         };
-        let response = info(
+        let response = cluster_info(
             None,
             &[(4, "a", "http://h:1"), (5, "", "http://h:2"), (6, "", "http://h:3")],
         );
@@ -219,7 +223,7 @@ mod tests {
             (Some("u"), vec![a, b], "--initial-cluster-token"),
             (None, vec![a, (5, "b", "http://h:2")], "has started before"),
         ] {
-            let error = check(TWO, "t", info(token, &members)).expect_err(expected);
+            let error = check(TWO, "t", cluster_info(token, &members)).expect_err(expected);
             assert!(error.contains(expected), "{expected}: {error}");
         }
     }

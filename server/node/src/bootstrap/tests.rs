@@ -1,6 +1,6 @@
 //! Tests for tick conversion and bootstrap flag handling.
 
-use super::{limits, new_member, validate_initial_cluster};
+use super::{new_member, replica_limits, validate_initial_cluster};
 use crate::config::{InitialCluster, NodeConfig};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn converts_durations_to_ticks() {
         (10_000, 50_000, (100, 100, 500, 105_000)),
         (1, 5, (1, 1, 5, 5_010)),
     ] {
-        let limits = limits(&config(heartbeat, election));
+        let limits = replica_limits(&config(heartbeat, election));
         let actual = (
             limits.tick_ms,
             limits.heartbeat_ticks,

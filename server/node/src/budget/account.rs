@@ -1,6 +1,6 @@
 //! Per-connection accounting of memory that is charged without waiting: buffers, calls, small requests and watches.
 
-use super::{Budget, Pool, Shares, lock};
+use super::{Budget, MemoryShares, Pool, lock};
 use futures_util::task::AtomicWaker;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
@@ -24,15 +24,15 @@ pub(crate) enum ConnectionClass {
 
 /// How much of the pools a connection may hold or wait for.
 #[derive(Debug)]
-pub(super) struct Allowance {
+pub(super) struct ConnectionQuota {
     pub(super) arrived: Pool,
     pub(super) uploads: Pool,
     pub(super) responses: Pool,
 }
 
-impl Allowance {
-    pub(super) fn new(shares: &Shares) -> Allowance {
-        Allowance {
+impl ConnectionQuota {
+    pub(super) fn new(shares: &MemoryShares) -> ConnectionQuota {
+        ConnectionQuota {
             arrived: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
             uploads: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
             responses: Pool::new(shares.responses / ALLOWANCE_DIVISOR),
@@ -66,13 +66,13 @@ pub(crate) struct Account {
     /// Total bytes received for large requests.
     pub(super) received: AtomicUsize,
     class: AtomicU8,
-    allowance: OnceLock<Allowance>,
+    allowance: OnceLock<ConnectionQuota>,
     task: AtomicWaker,
 }
 
 /// Bytes charged to an account, released on drop.
 #[derive(Debug)]
-pub(crate) struct Charge {
+pub(crate) struct MemoryGuard {
     pub(crate) account: Arc<Account>,
     bytes: usize,
 }
@@ -130,8 +130,8 @@ impl Budget {
 
 impl Account {
     /// Charges memory without waiting. If the share is exhausted, connections are closed, possibly this one.
-    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        let mut charge = Charge {
+    pub(crate) fn track_memory(self: &Arc<Self>, bytes: usize) -> MemoryGuard {
+        let mut charge = MemoryGuard {
             account: Arc::clone(self),
             bytes: 0,
         };
@@ -188,11 +188,11 @@ impl Account {
             .unwrap_or(0)
     }
 
-    pub(super) fn allowance(&self) -> &Allowance {
+    pub(super) fn allowance(&self) -> &ConnectionQuota {
         match self.class() {
             ConnectionClass::Unauthenticated => &self.budget.unauthenticated,
             ConnectionClass::User | ConnectionClass::Host => {
-                self.allowance.get_or_init(|| Allowance::new(&self.budget.shares))
+                self.allowance.get_or_init(|| ConnectionQuota::new(&self.budget.shares))
             }
         }
     }
@@ -204,7 +204,7 @@ impl Drop for Account {
     }
 }
 
-impl Charge {
+impl MemoryGuard {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -222,7 +222,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryGuard {
     fn drop(&mut self) {
         self.set(0);
     }

@@ -24,13 +24,20 @@ impl Pool {
 
     /// Returns `None` if there are waiters or too few free bytes.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
-        let permit = Arc::clone(&self.free).try_acquire_many_owned(self.count(bytes)).ok()?;
+        let permit = Arc::clone(&self.free)
+            .try_acquire_many_owned(self.permit_count(bytes))
+            .ok()?;
         Some(Permit(Some(permit)))
     }
 
     pub(crate) async fn take(&self, bytes: usize) -> Permit {
         // The semaphore is never closed.
-        Permit(Arc::clone(&self.free).acquire_many_owned(self.count(bytes)).await.ok())
+        Permit(
+            Arc::clone(&self.free)
+                .acquire_many_owned(self.permit_count(bytes))
+                .await
+                .ok(),
+        )
     }
 
     /// Always true while there are waiters, since the first waiter takes all free permits.
@@ -42,7 +49,7 @@ impl Pool {
         self.size - self.free.available_permits()
     }
 
-    fn count(&self, bytes: usize) -> u32 {
+    fn permit_count(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.size)).unwrap_or(u32::MAX)
     }
 }

@@ -1,6 +1,6 @@
 //! Memory reserved for a response, from before encoding until its last byte is written to the socket.
 
-use super::{Account, Budget, Charge, ConnectionClass, Permit, Pool, lock};
+use super::{Account, Budget, ConnectionClass, MemoryGuard, Permit, Pool, lock};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// Responses up to this size are covered by the base charge of their call or connection.
-const FREE_BYTES: usize = 4 << 10;
+const MAX_UNRESERVED_BYTES: usize = 4 << 10;
 
 /// Responses up to this size do not queue behind other connections' large responses, provided their own
 /// connection uses little memory.
@@ -33,7 +33,7 @@ pub(super) struct UnsentResponses {
 #[derive(Debug)]
 pub(crate) enum Reservation {
     Free,
-    Charged(Charge),
+    Charged(MemoryGuard),
     /// Permits from the connection's allowance and from the shared pool.
     Pooled(Arc<Account>, [Permit; 2]),
 }
@@ -48,7 +48,7 @@ struct ReservedBuffer {
 impl Account {
     /// None if the response would have to wait.
     pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        if bytes <= FREE_BYTES || self.class() == ConnectionClass::Host {
+        if bytes <= MAX_UNRESERVED_BYTES || self.class() == ConnectionClass::Host {
             return Some(Reservation::Free);
         }
         let budget = &self.budget;
@@ -57,7 +57,7 @@ impl Account {
             && budget.accounts.bytes() < budget.shares.connections / 4 * 3
             && !self.is_closed()
         {
-            return Some(Reservation::Charged(self.charge(bytes)));
+            return Some(Reservation::Charged(self.track_memory(bytes)));
         }
         let permits = [
             self.allowance().responses.try_take(bytes)?,
@@ -133,7 +133,7 @@ impl Reservation {
         let mut id = 0;
         match &mut self {
             Reservation::Free => return bytes.into(),
-            _ if bytes.capacity() <= FREE_BYTES => return bytes.into(),
+            _ if bytes.capacity() <= MAX_UNRESERVED_BYTES => return bytes.into(),
             Reservation::Charged(charge) => charge.set(bytes.capacity()),
             Reservation::Pooled(account, permits) => {
                 bytes.shrink_to_fit();

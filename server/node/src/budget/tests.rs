@@ -1,6 +1,6 @@
 //! Unit tests for the memory budget, on a paused clock.
 
-use super::{Budget, ConnectionClass, Shares, Stalled, Upload, limit::cgroup_limit};
+use super::{Budget, ConnectionClass, MemoryShares, Stalled, Upload, limit::cgroup_limit};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 const MIB: usize = 1 << 20;
 
 fn budget() -> Arc<Budget> {
-    Arc::new(Budget::new(Shares::new(512 << 20, 0)))
+    Arc::new(Budget::new(MemoryShares::new(512 << 20, 0)))
 }
 
 #[test]
@@ -35,7 +35,11 @@ fn largest_non_host_connection_is_closed() {
     let budget = budget();
     let [host, greedy, modest] = [(); 3].map(|()| budget.open_account());
     host.promote(ConnectionClass::Host);
-    let charges = [host.charge(40 * MIB), greedy.charge(24 * MIB), modest.charge(1)];
+    let charges = [
+        host.track_memory(40 * MIB),
+        greedy.track_memory(24 * MIB),
+        modest.track_memory(1),
+    ];
     assert_eq!(
         [&host, &greedy, &modest].map(|account| account.is_closed()),
         [false, true, false]
@@ -50,8 +54,8 @@ fn unauthenticated_connections_are_closed_before_a_larger_user() {
     budget.requires_login.store(true, Ordering::Relaxed);
     let user = budget.open_account();
     user.promote(ConnectionClass::User);
-    let _held = user.charge(30 * MIB);
-    let unauthenticated: Vec<_> = (0..100).map(|_| budget.open_account().charge(MIB)).collect();
+    let _held = user.track_memory(30 * MIB);
+    let unauthenticated: Vec<_> = (0..100).map(|_| budget.open_account().track_memory(MIB)).collect();
     assert!(!user.is_closed() && budget.used() <= 64 * MIB);
     assert!(!unauthenticated[0].account.is_closed());
 }

@@ -3,7 +3,7 @@
 //! Partially read bodies could fill a pool and deadlock. So when the first pool is exhausted, a body waits
 //! once to reserve its entire remainder from a second pool, whose holders can always finish.
 
-use super::{Account, Charge, ConnectionClass, Permit, WAIT_TIMEOUT};
+use super::{Account, ConnectionClass, MemoryGuard, Permit, WAIT_TIMEOUT};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub(crate) const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// Larger requests are charged in steps of this size; the first step never waits.
-const STEP_BYTES: usize = 16 << 10;
+const RESERVATION_STEP_BYTES: usize = 16 << 10;
 
 /// Timeout for receiving a body, excluding time spent waiting for memory.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Under contention, a connection must send this many bytes per interval to keep its memory.
-const PROGRESS_BYTES: usize = 256 << 10;
+const MIN_PROGRESS_BYTES: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The client sends too slowly.
@@ -33,7 +33,7 @@ pub(crate) struct Upload {
     expected: usize,
     arrived: usize,
     /// Bytes not covered by `permits`.
-    charge: Charge,
+    charge: MemoryGuard,
     permits: Vec<Permit>,
     permitted: usize,
     timer: Option<Timer>,
@@ -52,7 +52,7 @@ impl Upload {
         Upload {
             expected,
             arrived: 0,
-            charge: account.charge(0),
+            charge: account.track_memory(0),
             permits: Vec::new(),
             permitted: 0,
             timer: None,
@@ -65,7 +65,7 @@ impl Upload {
         self.charge.account.received.fetch_add(more, Ordering::Relaxed);
         let uncovered = bytes.saturating_sub(self.permitted);
         self.charge.set(uncovered);
-        if uncovered > STEP_BYTES && self.expected > SMALL_REQUEST_BYTES && self.permitted < self.expected {
+        if uncovered > RESERVATION_STEP_BYTES && self.expected > SMALL_REQUEST_BYTES && self.permitted < self.expected {
             Box::pin(self.acquire_permits(uncovered)).await?;
         }
         Ok(())
@@ -117,7 +117,7 @@ impl Upload {
                 return Ok(read);
             }
             let (now, received) = (Instant::now(), account.received.load(Ordering::Relaxed));
-            let is_slow = received - std::mem::replace(&mut timer.received, received) < PROGRESS_BYTES;
+            let is_slow = received - std::mem::replace(&mut timer.received, received) < MIN_PROGRESS_BYTES;
             let is_contended = account.budget.uploads.is_exhausted()
                 || account.class() == ConnectionClass::Unauthenticated && account.allowance().uploads.is_exhausted();
             if now >= timer.deadline || is_slow && is_contended && self.permitted > 0 {

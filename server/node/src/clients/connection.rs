@@ -5,7 +5,7 @@ use crate::api::auth::{CertificateName, RequestCredentials};
 use crate::api::body::Body;
 use crate::api::error::{KeysError, RouteError};
 use crate::api::{ApiResponse, App, error};
-use crate::budget::Charge;
+use crate::budget::MemoryGuard;
 use crate::clients::fast_path::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
 use crate::clients::{http2, streaming};
@@ -44,7 +44,7 @@ use tokio::time::Instant;
 const MAX_HEAD_BYTES: usize = MAX_TARGET_BYTES + (32 << 10);
 
 /// Memory that hyper uses for a connection with small requests.
-const HYPER_BYTES: usize = 20 << 10;
+const HYPER_CONNECTION_BYTES: usize = 20 << 10;
 
 /// The service offered on a listener.
 #[derive(Debug)]
@@ -88,9 +88,9 @@ impl PortService {
                 .is_some_and(|key| key.authenticates(request.headers()))
         };
         if !state.is_secure() && !app.host_whitelist.allows_request(request.headers()) && !is_host() {
-            return error::plain(
+            return error::plain_text_response(
                 StatusCode::MISDIRECTED_REQUEST,
-                crate::http::host_whitelist::MISDIRECTED,
+                crate::http::host_whitelist::HOST_NOT_ALLOWED_MESSAGE,
             );
         }
         let origin = app.cors.origin(request.headers());
@@ -115,14 +115,14 @@ impl PortService {
             return response;
         }
         if *request.method() == Method::OPTIONS {
-            return error::plain(StatusCode::OK, "");
+            return error::plain_text_response(StatusCode::OK, "");
         }
         let uri = request.uri().clone();
         if uri
             .path_and_query()
             .is_some_and(|target| target.as_str().len() > MAX_TARGET_BYTES)
         {
-            return error::plain(StatusCode::URI_TOO_LONG, "414 URI Too Long\n");
+            return error::plain_text_response(StatusCode::URI_TOO_LONG, "414 URI Too Long\n");
         }
         let path = path::parse(uri.path());
         if let ParsedPath::Clean(path) = &path
@@ -133,7 +133,7 @@ impl PortService {
         match path {
             ParsedPath::Malformed => error::malformed_path(),
             ParsedPath::Redirect(clean) => error::redirect(&clean, uri.query(), request.method()),
-            ParsedPath::Clean(path) if app.handle.admit().is_err() && serves_replicated_state(&path) => {
+            ParsedPath::Clean(path) if app.handle.check_serves_clients().is_err() && serves_replicated_state(&path) => {
                 KeysError::from(AdmissionError::StaleData).into_api_response(&app.cluster_id)
             }
             ParsedPath::Clean(path) => match path.strip_prefix(b"/v2/keys") {
@@ -146,8 +146,8 @@ impl PortService {
                             return RouteError::Failed(failure).into_response().map(Body::Routed);
                         }
                     }
-                    let charge = Arc::new(Mutex::new(state.account.charge(0)));
-                    let request = request.map(|body| charge_body(body, Arc::clone(&charge)));
+                    let charge = Arc::new(Mutex::new(state.account.track_memory(0)));
+                    let request = request.map(|body| track_body_memory(body, Arc::clone(&charge)));
                     let Ok(response) = routes.call(request).await.map_err(|error: Infallible| error);
                     response.map(Body::Routed)
                 }
@@ -158,7 +158,7 @@ impl PortService {
 
 /// Charges a body's bytes to the memory budget as they arrive, doubled to cover the decoded copy. The
 /// handlers limit the body size.
-fn charge_body(body: Incoming, charge: Arc<Mutex<Charge>>) -> axum::body::Body {
+fn track_body_memory(body: Incoming, charge: Arc<Mutex<MemoryGuard>>) -> axum::body::Body {
     axum::body::Body::new(body.map_frame(move |frame| {
         let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
         let bytes = charge.bytes() + 2 * frame.data_ref().map_or(0, bytes::Bytes::len);
@@ -207,7 +207,7 @@ pub(crate) async fn serve<S: Socket>(
                         None => return,
                     }
                 }
-                let _hyper = io.state.account.charge(HYPER_BYTES);
+                let _hyper = io.state.account.track_memory(HYPER_CONNECTION_BYTES);
                 let Some((back, response)) = Box::pin(serve_with_hyper(io, port_service, shared, &mut phase)).await
                 else {
                     return;

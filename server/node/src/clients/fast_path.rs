@@ -7,7 +7,7 @@ use crate::api::body::Body;
 use crate::api::error::KeysError;
 use crate::api::{ApiResponse, App};
 use crate::backlog::StalledResponse;
-use crate::budget::Charge;
+use crate::budget::MemoryGuard;
 use crate::clients::listener::Phase;
 use crate::clients::streaming::title_case;
 use crate::http::date::Date;
@@ -21,7 +21,7 @@ use crate::v2::auth::{self, AuthorizedRequest};
 use crate::v2::keys::{self, Success};
 use crate::v2::keys_parse::{self, KeysRequest};
 use bytes::{Buf as _, Bytes, BytesMut};
-use head::{Parsed, RequestHead};
+use head::{HeadParseResult, RequestHead};
 use http::StatusCode;
 use std::pin::pin;
 use std::time::Duration;
@@ -90,8 +90,8 @@ pub(crate) async fn serve<S: Socket>(
     let mut in_body = false;
     loop {
         let request = match connection.next_request(app) {
-            Buffered::Request(request, reserved) => (request, reserved),
-            Buffered::Partial(body) => {
+            BufferedRequest::Request(request, reserved) => (request, reserved),
+            BufferedRequest::Partial(body) => {
                 if connection.flush().await.is_err() {
                     return NextStep::Close;
                 }
@@ -100,14 +100,14 @@ pub(crate) async fn serve<S: Socket>(
                 }
                 in_body = body;
                 if !connection.io.read_ahead.is_empty() {
-                    connection.io.state.received();
+                    connection.io.state.record_received();
                 }
                 connection.io.read_ahead.reserve(READ_BYTES);
                 tokio::select! {
                     biased;
                     read = connection.io.socket.read_buf(&mut connection.io.read_ahead) => match read {
                         Ok(0) | Err(_) => return NextStep::Close,
-                        Ok(_) => connection.io.state.received(),
+                        Ok(_) => connection.io.state.record_received(),
                     },
                     () = timer.as_mut() => match connection.io.state.next_check() {
                         Some(left) => timer.as_mut().reset(Instant::now() + left),
@@ -117,7 +117,7 @@ pub(crate) async fn serve<S: Socket>(
                 }
                 continue;
             }
-            Buffered::Other => {
+            BufferedRequest::Other => {
                 return match connection.flush().await {
                     Ok(()) => NextStep::Hyper,
                     Err(ConnectionClosed) => NextStep::Close,
@@ -140,9 +140,9 @@ pub(crate) async fn serve<S: Socket>(
 }
 
 /// The result of parsing the start of the read buffer.
-enum Buffered {
+enum BufferedRequest {
     /// A complete request, consumed from the buffer. Its memory charge is released after the response.
-    Request(Result<AuthorizedRequest, KeysError>, Charge),
+    Request(Result<AuthorizedRequest, KeysError>, MemoryGuard),
     /// An incomplete request; `true` if the headers are complete and only body bytes are missing.
     Partial(bool),
     /// A request that hyper must handle.
@@ -159,25 +159,25 @@ struct Connection<'a, S> {
 }
 
 impl<S: Socket> Connection<'_, S> {
-    fn next_request(&mut self, app: &App) -> Buffered {
+    fn next_request(&mut self, app: &App) -> BufferedRequest {
         let ahead = &mut self.io.read_ahead;
         let (request, reserved, length) = match head::parse(ahead) {
-            Parsed::Partial if ahead.len() < MAX_REQUEST_BYTES => return Buffered::Partial(false),
-            Parsed::Partial | Parsed::Other => return Buffered::Other,
-            Parsed::Complete(head) => {
+            HeadParseResult::Partial if ahead.len() < MAX_REQUEST_BYTES => return BufferedRequest::Partial(false),
+            HeadParseResult::Partial | HeadParseResult::Other => return BufferedRequest::Other,
+            HeadParseResult::Complete(head) => {
                 let length = head.length + head.body_length;
                 let ParsedPath::Clean(path) = path::parse(head.path) else {
-                    return Buffered::Other;
+                    return BufferedRequest::Other;
                 };
                 let key = path.strip_prefix(b"/v2/keys").unwrap_or_default();
                 if length > MAX_REQUEST_BYTES || !(key.is_empty() || key.starts_with(b"/")) {
-                    return Buffered::Other;
+                    return BufferedRequest::Other;
                 }
                 if ahead.len() < length {
-                    return Buffered::Partial(true);
+                    return BufferedRequest::Partial(true);
                 }
                 let body = &ahead[head.length..length];
-                let admitted = app.handle.admit().map_err(KeysError::from);
+                let admitted = app.handle.check_serves_clients().map_err(KeysError::from);
                 let request = admitted.and_then(|()| parse_request(&head, key, body));
                 let authorized = request.and_then(|request| {
                     let name = self.io.state.client_name();
@@ -186,13 +186,16 @@ impl<S: Socket> Connection<'_, S> {
                 // Small requests are covered by the connection's base memory charge.
                 (
                     authorized,
-                    self.io.state.account.charge(2 * length.saturating_sub(READ_BYTES)),
+                    self.io
+                        .state
+                        .account
+                        .track_memory(2 * length.saturating_sub(READ_BYTES)),
                     length,
                 )
             }
         };
         ahead.advance(length);
-        Buffered::Request(request, reserved)
+        BufferedRequest::Request(request, reserved)
     }
 
     /// Executes a request and buffers its response. A streaming response is returned instead.
@@ -204,7 +207,7 @@ impl<S: Socket> Connection<'_, S> {
     ) -> Result<Option<ApiResponse>, ConnectionClosed> {
         let outcome = match authorized {
             Ok(authorized) => {
-                let waits = authorized.request.waits();
+                let waits = authorized.request.may_block();
                 // Requests that complete immediately do not need to update the timeout state.
                 if waits {
                     self.io.state.set_processing();
@@ -336,11 +339,11 @@ fn write_success(out: &mut Vec<u8>, common_headers: &CommonHeaders, success: Suc
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
     }
     out.extend_from_slice(&common_headers.headers);
-    json::number(out, success.index);
+    json::write_u64(out, success.index);
     out.extend_from_slice(b"\r\nX-Raft-Index: ");
-    json::number(out, success.raft.0);
+    json::write_u64(out, success.raft.0);
     out.extend_from_slice(b"\r\nX-Raft-Term: ");
-    json::number(out, success.raft.1);
+    json::write_u64(out, success.raft.1);
     finish_headers(out, body.len(), date);
     if is_long {
         return Some(body);
@@ -370,7 +373,7 @@ fn write_response(out: &mut Vec<u8>, response: &ApiResponse, date: &str) {
 /// Writes `Content-Length`, `Date` and the blank line that ends the headers.
 fn finish_headers(out: &mut Vec<u8>, length: usize, date: &str) {
     out.extend_from_slice(b"\r\nContent-Length: ");
-    json::number(out, length as u64);
+    json::write_u64(out, length as u64);
     out.extend_from_slice(b"\r\nDate: ");
     out.extend_from_slice(date.as_bytes());
     out.extend_from_slice(b"\r\n\r\n");

@@ -5,7 +5,7 @@
     reason = "the lint exempts test functions, but not their helpers"
 )]
 
-use crate::clients::fast_path::head::{self, Parsed, RequestHead};
+use crate::clients::fast_path::head::{self, HeadParseResult, RequestHead};
 use crate::http::form::{self, Form, MAX_FIELDS};
 use crate::http::path::{self, ParsedPath};
 use crate::keys_render;
@@ -55,7 +55,7 @@ const DICTIONARY: &[&[u8]] = &[
 ];
 
 /// Whether every percent sign is followed by two hex digits.
-fn is_escaped(text: &[u8]) -> bool {
+fn has_valid_percent_escapes(text: &[u8]) -> bool {
     (0..text.len()).filter(|at| text[*at] == b'%').all(|at| {
         let digits = text.get(at + 1..at + 3);
         digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
@@ -95,13 +95,13 @@ fn path_parser_matches_reference() {
         let decoded: Vec<u8> = percent_decode(raw.as_bytes()).collect();
         let clean = reference_clean(&decoded);
         match path::parse(&raw) {
-            ParsedPath::Malformed => assert!(!is_escaped(raw.as_bytes())),
+            ParsedPath::Malformed => assert!(!has_valid_percent_escapes(raw.as_bytes())),
             ParsedPath::Clean(path) => {
-                assert!(is_escaped(raw.as_bytes()) && clean == decoded);
+                assert!(has_valid_percent_escapes(raw.as_bytes()) && clean == decoded);
                 assert_eq!(*path, decoded);
             }
             ParsedPath::Redirect(to) => {
-                assert!(is_escaped(raw.as_bytes()) && clean != decoded);
+                assert!(has_valid_percent_escapes(raw.as_bytes()) && clean != decoded);
                 // The redirect target must not redirect again or allow header injection.
                 assert!(to.bytes().all(|byte| byte.is_ascii_graphic()));
                 assert_eq!(path::parse(&to), ParsedPath::Clean(Cow::Borrowed(&clean[..])));
@@ -122,7 +122,7 @@ fn reference_form(body: Option<&[u8]>, query: &[u8]) -> Result<BTreeMap<Vec<u8>,
         if part.contains(&b';') {
             return Err("invalid semicolon");
         }
-        if !is_escaped(part) {
+        if !has_valid_percent_escapes(part) {
             return Err("invalid URL escape");
         }
         let end = part.iter().position(|byte| *byte == b'=').unwrap_or(part.len());
@@ -412,17 +412,17 @@ fn head_parser_matches_reference() {
         let input = inputs.next();
         let _report_on_panic = Naming { round, input: &input };
         match head::parse(&input) {
-            Parsed::Complete(head) => {
+            HeadParseResult::Complete(head) => {
                 whole += 1;
                 check_head(&head, &input);
                 let cut = inputs.noise.below(head.length);
-                assert_eq!(head::parse(&input[..cut]), Parsed::Partial, "cut at {cut}");
+                assert_eq!(head::parse(&input[..cut]), HeadParseResult::Partial, "cut at {cut}");
             }
-            Parsed::Partial => {
+            HeadParseResult::Partial => {
                 let end = input.windows(4).any(|window| window == b"\r\n\r\n");
                 assert!(!end, "a complete head was reported as partial");
             }
-            Parsed::Other => {}
+            HeadParseResult::Other => {}
         }
     }
     assert!(whole > rounds(ROUNDS) / 50, "only {whole} took the fast path");

@@ -7,7 +7,7 @@ use crate::clients::listener::Phase;
 use crate::clients::stall::StallDetector;
 use crate::http::socket::Socket;
 use crate::http::timeouts::{HEADER_TIMEOUT_MS, TrackedSocket};
-use crate::http::{HTTP2_PREFACE, Replayed};
+use crate::http::{HTTP2_PREFACE, PrefixedStream};
 use crate::metrics::Metrics;
 use crate::v3::grpc::GrpcService;
 use berth_http2::Connection;
@@ -49,7 +49,7 @@ pub(crate) async fn serve<S: Socket>(io: TrackedSocket<S>, app: &Arc<App>, phase
         cert_name: io.state.client_name().cloned(),
     };
     let mut buffers = io.buffer;
-    let mut connection = Connection::new(Replayed::new(io.read_ahead.freeze(), io.socket), calls);
+    let mut connection = Connection::new(PrefixedStream::new(io.read_ahead.freeze(), io.socket), calls);
     let (shared, mut stall, mut last_phase) = (&app.handle.shared, StallDetector::default(), Phase::Open);
     while last_phase < Phase::Aborted {
         let served = poll_fn(|context| {

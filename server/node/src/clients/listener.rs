@@ -139,7 +139,7 @@ pub(crate) fn serve(
         phase: watched,
         alive: alive_sender,
     });
-    for (listener, secure) in listeners.into_iter().map(BoundListener::parts) {
+    for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
         let tls = tls.filter(|_| secure).map(Arc::clone);
         tokio::spawn(accept_until_shutdown(Arc::clone(&port), listener, tls));
     }
@@ -215,7 +215,7 @@ async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port
     let connections = &port.shared.metrics.connections;
     connections.fetch_add(1, Ordering::Relaxed);
     let account = port.shared.budget.open_account();
-    let _charge = account.charge(if tls.is_some() {
+    let _charge = account.track_memory(if tls.is_some() {
         TLS_CONNECTION_BYTES
     } else {
         CONNECTION_BYTES

@@ -42,7 +42,7 @@ pub(crate) async fn send<S: Socket>(
     phase: &mut watch::Receiver<Phase>,
 ) -> io::Result<()> {
     let (parts, mut body) = response.into_parts();
-    let mut out = head(&parts.headers);
+    let mut out = encode_response_headers(&parts.headers);
     let mut long = None::<Bytes>;
     let mut open = true;
     let mut next_send = Instant::now();
@@ -63,7 +63,7 @@ pub(crate) async fn send<S: Socket>(
         out = Vec::new();
         let line = tokio::select! {
             biased;
-            line = next(&mut body) => line?,
+            line = next_event_line(&mut body) => line?,
             error = disconnected(io) => return Err(error),
             // On graceful shutdown, the response body ends cleanly by itself.
             _ = phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(io::ErrorKind::ConnectionAborted.into()),
@@ -93,7 +93,7 @@ pub(crate) async fn send<S: Socket>(
 /// Appends event lines until the batch is full or the future is cancelled.
 async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
     while long.is_none() && out.len() < MAX_BATCH_BYTES && !body.is_end_stream() {
-        match next(body).await? {
+        match next_event_line(body).await? {
             Some(line) => *long = add_line(out, line),
             None => return Ok(()),
         }
@@ -111,7 +111,7 @@ async fn poll_once(gathering: impl Future<Output = io::Result<()>>) -> io::Resul
     .await
 }
 
-async fn next(body: &mut Body) -> io::Result<Option<Bytes>> {
+async fn next_event_line(body: &mut Body) -> io::Result<Option<Bytes>> {
     let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
     let frame = frame.transpose().map_err(io::Error::other)?;
     Ok(frame.and_then(|frame| frame.into_data().ok()))
@@ -166,21 +166,21 @@ async fn write<S: Socket>(
 /// sent without copying.
 fn add_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
     if line.len() <= MAX_COPIED_BYTES {
-        chunk(out, &line);
+        append_http_chunk(out, &line);
         return None;
     }
     out.extend_from_slice(format!("{:x}\r\n", line.len()).as_bytes());
     Some(line)
 }
 
-fn chunk(out: &mut Vec<u8>, data: &[u8]) {
+fn append_http_chunk(out: &mut Vec<u8>, data: &[u8]) {
     out.reserve(data.len() + 32);
     out.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
     out.extend_from_slice(data);
     out.extend_from_slice(b"\r\n");
 }
 
-fn head(headers: &HeaderMap) -> Vec<u8> {
+fn encode_response_headers(headers: &HeaderMap) -> Vec<u8> {
     let mut out = b"HTTP/1.1 200 OK\r\n".to_vec();
     for (name, value) in headers {
         title_case(&mut out, name);
@@ -204,14 +204,14 @@ pub(crate) fn title_case(out: &mut Vec<u8>, name: &HeaderName) {
 
 #[cfg(test)]
 mod tests {
-    use super::{chunk, head};
+    use super::{append_http_chunk, encode_response_headers};
     use http::{HeaderMap, HeaderName, HeaderValue};
 
     #[test]
     fn encodes_valid_headers_and_chunks() {
         let mut headers = HeaderMap::new();
         headers.insert(HeaderName::from_static("x-etcd-index"), HeaderValue::from(7));
-        let head = String::from_utf8(head(&headers)).unwrap();
+        let head = String::from_utf8(encode_response_headers(&headers)).unwrap();
         let lines: Vec<&str> = head.split("\r\n").collect();
         let [first, index, date, "Transfer-Encoding: chunked", "", ""] = lines[..] else {
             panic!("{lines:?}");
@@ -222,7 +222,7 @@ mod tests {
             "{date}"
         );
         let mut out = Vec::new();
-        chunk(&mut out, &[b'x'; 26]);
+        append_http_chunk(&mut out, &[b'x'; 26]);
         assert_eq!(out, [b"1a\r\n", &[b'x'; 26][..], b"\r\n"].concat());
     }
 }

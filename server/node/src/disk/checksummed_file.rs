@@ -20,7 +20,7 @@ impl ChecksummedFile {
         }
     }
 
-    pub(super) fn line(mut self, key: &str, rest: impl Display) -> ChecksummedFile {
+    pub(super) fn add_line(mut self, key: &str, rest: impl Display) -> ChecksummedFile {
         self.text.push_str(&format!("{key} {rest}\n"));
         self
     }

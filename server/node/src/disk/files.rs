@@ -181,7 +181,7 @@ pub(super) fn free_bytes(path: &Path) -> Result<u64, DiskError> {
 }
 
 /// A random number other than 0.
-pub(super) fn random() -> Result<u64, DiskError> {
+pub(super) fn random_nonzero_u64() -> Result<u64, DiskError> {
     let source = Path::new("getrandom");
     let mut bytes = [0; 8];
     loop {

@@ -14,9 +14,9 @@ const LAYOUT_VERSION: u64 = 1;
 const INITIAL_MEMBERS_VERSION: u64 = 2;
 
 /// Layout version for a member that joined an existing cluster. Its initial members are those known at join time.
-const JOINED_VERSION: u64 = 3;
+const JOINED_LAYOUT_VERSION: u64 = 3;
 
-const NAME: &str = "berth-data";
+const FORMAT_NAME: &str = "berth-data";
 
 /// The member and cluster IDs, assigned on first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,11 +66,11 @@ impl MemberOrigin {
         if !path.exists() {
             return Ok(None);
         }
-        let lines = match checksummed_file::read(path, NAME, LAYOUT_VERSION) {
+        let lines = match checksummed_file::read(path, FORMAT_NAME, LAYOUT_VERSION) {
             Err(DiskError::Version {
-                found: found @ (INITIAL_MEMBERS_VERSION | JOINED_VERSION),
+                found: found @ (INITIAL_MEMBERS_VERSION | JOINED_LAYOUT_VERSION),
                 ..
-            }) => checksummed_file::read(path, NAME, found),
+            }) => checksummed_file::read(path, FORMAT_NAME, found),
             read => read,
         }?;
         let number = |key: &str| {
@@ -112,22 +112,22 @@ impl MemberOrigin {
         let identity = match new_member.identity {
             Some(identity) => identity,
             None => Identity {
-                member: files::random()?,
-                cluster: files::random()?,
+                member: files::random_nonzero_u64()?,
+                cluster: files::random_nonzero_u64()?,
             },
         };
-        let data_dir_id = files::random()?;
+        let data_dir_id = files::random_nonzero_u64()?;
         let version = if new_member.joins {
-            JOINED_VERSION
+            JOINED_LAYOUT_VERSION
         } else if new_member.initial_members.is_empty() {
             LAYOUT_VERSION
         } else {
             INITIAL_MEMBERS_VERSION
         };
-        let mut document = ChecksummedFile::new(NAME, version)
-            .line("member", format_args!("{:016x}", identity.member))
-            .line("cluster", format_args!("{:016x}", identity.cluster))
-            .line("birth", format_args!("{data_dir_id:016x}"));
+        let mut document = ChecksummedFile::new(FORMAT_NAME, version)
+            .add_line("member", format_args!("{:016x}", identity.member))
+            .add_line("cluster", format_args!("{:016x}", identity.cluster))
+            .add_line("birth", format_args!("{data_dir_id:016x}"));
         for member in &new_member.initial_members {
             let founder = InitialMemberRecord {
                 id: member.id,
@@ -135,13 +135,13 @@ impl MemberOrigin {
                 peer_urls: member.peer_urls.clone(),
             };
             // Serializing numbers and strings cannot fail and produces no line breaks.
-            document = document.line("founder", serde_json::to_string(&founder).unwrap_or_default());
+            document = document.add_line("founder", serde_json::to_string(&founder).unwrap_or_default());
         }
         if new_member.joins {
-            document = document.line("joined", "later");
+            document = document.add_line("joined", "later");
         }
         if let Some(token) = &new_member.token {
-            document = document.line("token", serde_json::to_string(token).unwrap_or_default());
+            document = document.add_line("token", serde_json::to_string(token).unwrap_or_default());
         }
         document.write(path)?;
         Ok(MemberOrigin {

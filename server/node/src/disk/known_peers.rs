@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-const NAME: &str = "berth-acquaintances";
+const FORMAT_NAME: &str = "berth-acquaintances";
 
 /// File format version. Unknown versions are rejected.
 const VERSION: u64 = 1;
@@ -40,7 +40,7 @@ impl KnownPeers {
     pub(super) fn open(path: &Path) -> Result<KnownPeers, DiskError> {
         let mut peers = BTreeMap::new();
         if path.exists() {
-            for (_, line) in checksummed_file::read(path, NAME, VERSION)? {
+            for (_, line) in checksummed_file::read(path, FORMAT_NAME, VERSION)? {
                 let numbers = line.split_once(' ').and_then(|(id, data_dir_id)| {
                     let number = |hex| u64::from_str_radix(hex, 16).ok();
                     Some((number(id)?, number(data_dir_id)?))
@@ -99,9 +99,9 @@ impl KnownPeers {
         }
         // If the peer connected before it became a member, keep the data directory ID it had then.
         let first = peers.non_members.get(&id).copied().unwrap_or(data_dir_id);
-        let mut document = ChecksummedFile::new(NAME, VERSION);
+        let mut document = ChecksummedFile::new(FORMAT_NAME, VERSION);
         for (id, data_dir_id) in peers.members.iter().chain([(&id, &first)]) {
-            document = document.line("met", format_args!("{id:016x} {data_dir_id:016x}"));
+            document = document.add_line("met", format_args!("{id:016x} {data_dir_id:016x}"));
         }
         document.write(&self.path)?;
         peers.members.insert(id, first);

@@ -64,7 +64,7 @@ impl Log {
         must_sync: bool,
     ) -> Result<(), DiskError> {
         let Log { journal, preparer } = self;
-        preparer.check()?;
+        preparer.take_error()?;
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
     }
 
@@ -162,6 +162,6 @@ impl Files for OsFiles {
     }
 
     fn salt(&self) -> Result<u64, DiskError> {
-        files::random()
+        files::random_nonzero_u64()
     }
 }

@@ -127,7 +127,7 @@ impl SegmentPreparer {
     }
 
     /// Returns the thread's permanent error, if any, only once.
-    pub(super) fn check(&self) -> Result<(), DiskError> {
+    pub(super) fn take_error(&self) -> Result<(), DiskError> {
         self.shared.lock().failed.take().map_or(Ok(()), Err)
     }
 
@@ -202,7 +202,7 @@ impl Shared {
             let done = if wanted {
                 self.prepare(number).map(Some)
             } else {
-                self.watch_reserve().map(|()| None)
+                self.update_space_available().map(|()| None)
             };
             state = self.lock();
             match done {
@@ -246,7 +246,7 @@ impl Shared {
         Ok(())
     }
 
-    fn watch_reserve(&self) -> Result<(), DiskError> {
+    fn update_space_available(&self) -> Result<(), DiskError> {
         self.set_space_available(has_space(&self.dir, self.options.reserve_bytes)?);
         Ok(())
     }

@@ -42,7 +42,7 @@ fn open_database(path: &Path) -> Result<sled::Db, DiskError> {
             Err(sled::Error::Io(error)) if is_locked(&error) && Instant::now() < deadline => {
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
-            opened => return opened.map_err(engine_error(path)),
+            opened => return opened.map_err(sled_error(path)),
         }
     }
 }
@@ -52,7 +52,7 @@ fn is_locked(error: &std::io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-fn engine_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
+fn sled_error(path: &Path) -> impl Fn(sled::Error) -> DiskError {
     move |source| DiskError::Engine {
         path: path.to_path_buf(),
         source,
@@ -70,9 +70,9 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
     {
         let db = open_database(snapshot)?;
         for (number, chunk) in store.chunks() {
-            db.insert(number, chunk).map_err(engine_error(snapshot))?;
+            db.insert(number, chunk).map_err(sled_error(snapshot))?;
         }
-        db.flush().map_err(engine_error(snapshot))?;
+        db.flush().map_err(sled_error(snapshot))?;
     }
     // Reopening verifies that the database is readable, and makes sled create the files it writes on first open.
     let is_same = if bytes <= MAX_RESTORE_CHECK_BYTES {
@@ -102,7 +102,7 @@ fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
 fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
     let (db, mut written) = (open_database(snapshot)?, store.chunks());
     for item in &*db {
-        let (number, chunk) = item.map_err(engine_error(snapshot))?;
+        let (number, chunk) = item.map_err(sled_error(snapshot))?;
         if written
             .next()
             .is_none_or(|written| number != written.0 || chunk != written.1)
@@ -120,7 +120,10 @@ pub(super) fn is_page_table(name: &str) -> bool {
 
 /// Reads a database of size `bytes` from a copy at `scratch` or on tmpfs. Reads it in place only if neither has space.
 pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
-    let in_memory = PathBuf::from(format!("{TMPFS_DIR}/berth-snapshot-{:016x}", files::random()?));
+    let in_memory = PathBuf::from(format!(
+        "{TMPFS_DIR}/berth-snapshot-{:016x}",
+        files::random_nonzero_u64()?
+    ));
     for copy in [scratch, &in_memory] {
         if !files::free_bytes(files::parent_of(copy)).is_ok_and(|free| free >= bytes + DATABASE_OVERHEAD_BYTES) {
             continue;
@@ -155,7 +158,7 @@ fn read_in_place(snapshot: &Path) -> Result<Store, DiskError> {
     let db = open_database(snapshot)?;
     let mut restorer = Restorer::new();
     for item in &*db {
-        let (number, chunk) = item.map_err(engine_error(snapshot))?;
+        let (number, chunk) = item.map_err(sled_error(snapshot))?;
         restorer.push(&number, &chunk).map_err(unreadable)?;
     }
     restorer.finish().map_err(unreadable)

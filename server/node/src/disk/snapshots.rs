@@ -19,12 +19,12 @@ const DATABASE_FORMAT: u64 = 1;
 /// releases cannot apply anyway, and for states above [`MAX_DATABASE_SNAPSHOT_BYTES`].
 const FILE_FORMAT: u64 = 2;
 
-const NAME: &str = "berth-snapshot";
+const MANIFEST_FORMAT_NAME: &str = "berth-snapshot";
 
 /// The file that stores [`SnapshotMeta::level`]. It is separate because older releases reject unknown
 /// manifest lines but ignore extra files.
-const LEVEL: &str = "level";
-const LEVEL_VERSION: u64 = 1;
+const FEATURE_LEVEL_FILE: &str = "level";
+const FEATURE_LEVEL_FILE_VERSION: u64 = 1;
 
 /// sled needs several times the CPU and I/O of a plain file and cannot be throttled. Above this size it
 /// stalls the WAL for seconds.
@@ -54,7 +54,7 @@ impl Snapshots {
             if path.extension().is_some_and(|extension| extension == "tmp") {
                 files::remove_tree(&path)?;
             } else {
-                generations.extend(position(&path));
+                generations.extend(parse_snapshot_position(&path));
             }
         }
         Ok(Snapshots {
@@ -99,7 +99,7 @@ impl Snapshots {
 
     /// The first log index that must be retained.
     pub(super) fn keep_from(&self) -> u64 {
-        locked(&self.inner.generations).keep_from()
+        locked(&self.inner.generations).first_index_to_keep()
     }
 
     /// Removes a snapshot, renaming it to `.tmp` first so that the next start cleans up after a crash.
@@ -118,7 +118,7 @@ impl Snapshots {
     }
 
     fn path(&self, position: Position) -> PathBuf {
-        self.inner.dir.join(RetainedSnapshots::name(position))
+        self.inner.dir.join(RetainedSnapshots::format_name(position))
     }
 }
 
@@ -164,15 +164,15 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Parses the index and term from a snapshot directory name; `None` for other files.
-fn position(path: &Path) -> Option<Position> {
-    RetainedSnapshots::position(path.file_name()?.to_str()?)
+fn parse_snapshot_position(path: &Path) -> Option<Position> {
+    RetainedSnapshots::parse_name(path.file_name()?.to_str()?)
 }
 
-fn manifest(generation: &Path) -> PathBuf {
+fn manifest_path(generation: &Path) -> PathBuf {
     generation.join("manifest")
 }
 
-fn database(generation: &Path) -> PathBuf {
+fn database_path(generation: &Path) -> PathBuf {
     generation.join("image")
 }
 
@@ -188,24 +188,24 @@ fn size_in_database(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
 
 /// Writes and syncs a snapshot directory. The caller renames it and syncs the parent.
 fn build(generation: &Path, mark: &SnapshotMeta, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
-    let snapshot = database(generation);
+    let snapshot = database_path(generation);
     files::create_dir(generation)?;
     let version = match size_in_database(mark, store) {
         Some(bytes) => snapshot_database::write(&snapshot, store, bytes).map(|()| DATABASE_FORMAT),
         None => snapshot_file::write(&snapshot, store, throttle).map(|()| FILE_FORMAT),
     }?;
     if mark.level > FIRST_LEVEL {
-        ChecksummedFile::new(LEVEL, LEVEL_VERSION)
-            .line(LEVEL, mark.level)
-            .write(&generation.join(LEVEL))?;
+        ChecksummedFile::new(FEATURE_LEVEL_FILE, FEATURE_LEVEL_FILE_VERSION)
+            .add_line(FEATURE_LEVEL_FILE, mark.level)
+            .write(&generation.join(FEATURE_LEVEL_FILE))?;
     }
     files::sync_tree(generation)?;
-    let mut document = ChecksummedFile::new(NAME, version)
-        .line("index", mark.index)
-        .line("term", mark.term)
-        .line("digest", format_args!("{:016x}", store.digest()));
+    let mut document = ChecksummedFile::new(MANIFEST_FORMAT_NAME, version)
+        .add_line("index", mark.index)
+        .add_line("term", mark.term)
+        .add_line("digest", format_args!("{:016x}", store.digest()));
     for voter in &mark.voters {
-        document = document.line("voter", voter);
+        document = document.add_line("voter", voter);
     }
     if !mark.membership.is_empty() {
         let membership: String = mark
@@ -214,12 +214,12 @@ fn build(generation: &Path, mark: &SnapshotMeta, store: &Store, throttle: &IoThr
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        document = document.line("roster", membership);
+        document = document.add_line("roster", membership);
     }
     for (name, (length, crc)) in checksums(&snapshot)? {
-        document = document.line("file", format_args!("{length} {crc:08x} {name}"));
+        document = document.add_line("file", format_args!("{length} {crc:08x} {name}"));
     }
-    document.write(&manifest(generation))
+    document.write(&manifest_path(generation))
 }
 
 /// Length and checksum of every file in a database, keyed by relative path.
@@ -249,7 +249,7 @@ struct Manifest {
 }
 
 fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
-    let read = |version| checksummed_file::read(path, NAME, version).map(|lines| (version, lines));
+    let read = |version| checksummed_file::read(path, MANIFEST_FORMAT_NAME, version).map(|lines| (version, lines));
     let (version, lines) = match read(FILE_FORMAT) {
         Err(DiskError::Version {
             found: DATABASE_FORMAT, ..
@@ -302,7 +302,7 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
     if !path.exists() {
         return Ok(0);
     }
-    let lines = checksummed_file::read(path, LEVEL, LEVEL_VERSION)?;
+    let lines = checksummed_file::read(path, FEATURE_LEVEL_FILE, FEATURE_LEVEL_FILE_VERSION)?;
     let level = lines.first().and_then(|(_, level)| level.parse().ok());
     level.ok_or_else(|| corrupt(path, 0, "missing feature level"))
 }
@@ -313,12 +313,12 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
 /// Older releases read the database in place. If sled rewrote it then, only the state digest can be verified,
 /// which is accepted only as a last resort.
 fn load(generation: &Path, position: Position, is_last_resort: bool) -> Result<(SnapshotMeta, Store), DiskError> {
-    let mut manifest = read_manifest(&manifest(generation))?;
+    let mut manifest = read_manifest(&manifest_path(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
         return Err(corrupt(generation, 0, "manifest belongs to a different snapshot"));
     }
-    manifest.mark.level = read_level(&generation.join(LEVEL))?;
-    let snapshot = database(generation);
+    manifest.mark.level = read_level(&generation.join(FEATURE_LEVEL_FILE))?;
+    let snapshot = database_path(generation);
     let mut found = checksums(&snapshot)?;
     let extra: Vec<String> = found
         .keys()

@@ -57,13 +57,13 @@ impl Scratch {
     }
 
     /// Opens the disk, runs `write`, and closes it.
-    fn fill(&self, write: impl FnOnce(&mut Disk)) {
+    fn with_disk(&self, write: impl FnOnce(&mut Disk)) {
         write(&mut self.open().disk);
     }
 
     /// The sorted WAL segment numbers.
     fn segments(&self) -> Vec<u64> {
-        let mut numbers: Vec<u64> = names(&self.data().join("log"))
+        let mut numbers: Vec<u64> = file_names(&self.data().join("log"))
             .iter()
             .filter_map(|name| u64::from_str_radix(name.strip_suffix(".wal")?, 16).ok())
             .collect();
@@ -78,7 +78,7 @@ impl Drop for Scratch {
     }
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn file_names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -130,7 +130,7 @@ fn persist(disk: &mut Disk, entries: Vec<Entry>) {
     disk.persist(&batch(entries, None)).unwrap();
 }
 
-fn mark(index: u64, term: u64) -> SnapshotMeta {
+fn snapshot_meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta {
         index,
         term,
@@ -141,7 +141,7 @@ fn mark(index: u64, term: u64) -> SnapshotMeta {
 }
 
 /// A store with the given number of keys.
-fn store(keys: u64) -> Store {
+fn store_with_keys(keys: u64) -> Store {
     let mut store = Store::new();
     for number in 0..keys {
         let put = Put::file(
@@ -153,7 +153,7 @@ fn store(keys: u64) -> Store {
     store
 }
 
-fn flip(path: &Path, offset: usize, bit: u32) {
+fn flip_bit(path: &Path, offset: usize, bit: u32) {
     let mut bytes = fs::read(path).unwrap();
     bytes[offset] ^= 1 << bit;
     fs::write(path, bytes).unwrap();

@@ -71,7 +71,7 @@ mod tests {
     use super::GroupCommit;
 
     /// The state after a batch of `batch_size` requests, with `waiting` more queued.
-    fn after(batch_size: usize, waiting: usize) -> GroupCommit {
+    fn state_after_batch(batch_size: usize, waiting: usize) -> GroupCommit {
         let mut group = GroupCommit::default();
         group.record_batch(batch_size, 100);
         group.record_queued(waiting);
@@ -80,14 +80,14 @@ mod tests {
 
     #[test]
     fn waits_only_under_load_and_for_at_most_half_of_clients() {
-        let goals =
-            [(1, 0), (6, 5), (6, 6), (20, 44), (256, 128)].map(|(one, other)| after(one, other).target_batch_size(100));
+        let goals = [(1, 0), (6, 5), (6, 6), (20, 44), (256, 128)]
+            .map(|(one, other)| state_after_batch(one, other).target_batch_size(100));
         assert_eq!(goals, [0, 0, 6, 32, 64]);
     }
 
     #[test]
     fn a_request_after_a_pause_does_not_wait() {
-        let mut group = after(32, 32);
+        let mut group = state_after_batch(32, 32);
         assert_eq!(group.target_batch_size(111), 0);
         group.record_batch(1, 111);
         group.record_queued(0);
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn stops_waiting_soon_after_load_drops_to_one_client() {
-        let mut group = after(64, 64);
+        let mut group = state_after_batch(64, 64);
         let waits = (0..1_000).take_while(|_| {
             group.record_batch(1, 100);
             group.record_queued(0);
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn target_adapts_when_half_of_clients_leave() {
-        let mut group = after(32, 32);
+        let mut group = state_after_batch(32, 32);
         for _ in 0..1_000 {
             let batch = group.target_batch_size(100);
             group.record_batch(batch, 100);

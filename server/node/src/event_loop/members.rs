@@ -140,11 +140,11 @@ impl EventLoop {
             self.initialized_term = status.term;
             // As in etcd, each member's URLs and name use one store index each, and so does the cluster version.
             let first = 2 * self.replica.membership().voters.len() as u64 + 1;
-            self.bump(self.replica.store().index(), first);
+            self.advance_store_index(self.replica.store().index(), first);
         }
         if self.effects.internal_change.is_none()
             && let Some(change) = cluster
-                .unpublished()
+                .member_with_unpublished_attributes()
                 .map(Change::Update)
                 .or_else(|| self.next_promotion())
         {

@@ -88,7 +88,7 @@ impl Handle {
         let view = &self.shared.published.load().view;
         let is_full = class != ConnectionClass::Host && view.bytes() + bytes as u64 > budget.shares.keys
             || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
-        if is_full && view.grows(kind) {
+        if is_full && view.may_grow_state(kind) {
             return Err(AdmissionError::MemoryFull);
         }
         Ok(permit)

@@ -1,6 +1,6 @@
 //! Query string and form parsing, compatible with Go's `net/http`.
 
-use crate::http::path::digit;
+use crate::http::path::hex_digit_value;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -101,8 +101,8 @@ fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
         match byte {
             b'+' => bytes.push(b' '),
             b'%' => {
-                let digits = text.get(at + 1).copied().and_then(digit);
-                let Some((high, low)) = digits.zip(text.get(at + 2).copied().and_then(digit)) else {
+                let digits = text.get(at + 1).copied().and_then(hex_digit_value);
+                let Some((high, low)) = digits.zip(text.get(at + 2).copied().and_then(hex_digit_value)) else {
                     let end = text.len().min(at + 3);
                     return Err(format!("invalid URL escape {}", quoted(&text[at..end])));
                 };
@@ -159,14 +159,14 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
 }
 
 fn check_media_type(kind: &[u8]) -> Result<(), &'static str> {
-    let rest = after_token(kind).ok_or("mime: no media type")?;
+    let rest = skip_token(kind).ok_or("mime: no media type")?;
     if rest.is_empty() {
         return Ok(());
     }
     let rest = rest
         .strip_prefix(b"/")
         .ok_or("mime: expected slash after first token")?;
-    let rest = after_token(rest).ok_or("mime: expected token after slash")?;
+    let rest = skip_token(rest).ok_or("mime: expected token after slash")?;
     if !rest.is_empty() {
         return Err("mime: unexpected content after media subtype");
     }
@@ -186,13 +186,13 @@ fn check_parameters(mut rest: &[u8]) -> Result<(), &'static str> {
         if rest.is_empty() {
             return Ok(());
         }
-        let after = after_token(rest).ok_or(INVALID)?;
+        let after = skip_token(rest).ok_or(INVALID)?;
         let name = &rest[..rest.len() - after.len()];
         rest = after.trim_ascii_start();
         rest = rest.strip_prefix(b"=").ok_or(INVALID)?.trim_ascii_start();
         rest = match rest.strip_prefix(b"\"") {
-            Some(quoted) => after_quoted(quoted).ok_or(INVALID)?,
-            None => after_token(rest).ok_or(INVALID)?,
+            Some(quoted) => skip_quoted_string(quoted).ok_or(INVALID)?,
+            None => skip_token(rest).ok_or(INVALID)?,
         };
         if !names.insert(name.to_ascii_lowercase()) {
             return Err("mime: duplicate parameter name");
@@ -200,12 +200,12 @@ fn check_parameters(mut rest: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-fn after_token(text: &[u8]) -> Option<&[u8]> {
+fn skip_token(text: &[u8]) -> Option<&[u8]> {
     let end = text.iter().position(|byte| !is_token(byte)).unwrap_or(text.len());
     (end > 0).then(|| &text[end..])
 }
 
-fn after_quoted(text: &[u8]) -> Option<&[u8]> {
+fn skip_quoted_string(text: &[u8]) -> Option<&[u8]> {
     let mut at = 0;
     loop {
         match text.get(at)? {

@@ -3,7 +3,8 @@
 use http::{HeaderMap, header};
 
 /// The response body for a request whose `Host` is not whitelisted.
-pub const MISDIRECTED: &str = "the requested host is not allowed; add it to --host-whitelist, or use https\n";
+pub const HOST_NOT_ALLOWED_MESSAGE: &str =
+    "the requested host is not allowed; add it to --host-whitelist, or use https\n";
 
 /// The allowed `Host` values. An empty list allows all.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::borrow::Cow;
 
 /// Characters that Go percent-encodes in a path.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -38,7 +38,7 @@ pub(crate) fn parse(raw: &str) -> ParsedPath<'_> {
     if is_clean(&decoded) {
         return ParsedPath::Clean(decoded);
     }
-    ParsedPath::Redirect(percent_encode(&clean(&decoded), ESCAPED).to_string())
+    ParsedPath::Redirect(percent_encode(&clean(&decoded), PATH_ESCAPE_SET).to_string())
 }
 
 /// Decodes `%XX`; `None` on an invalid escape. `+` is left unchanged.
@@ -50,7 +50,7 @@ fn decode(raw: &[u8]) -> Option<Cow<'_, [u8]>> {
     let mut rest = raw.iter();
     while let Some(&byte) = rest.next() {
         if byte == b'%' {
-            let (high, low) = (digit(*rest.next()?)?, digit(*rest.next()?)?);
+            let (high, low) = (hex_digit_value(*rest.next()?)?, hex_digit_value(*rest.next()?)?);
             bytes.push(high << 4 | low);
         } else {
             bytes.push(byte);
@@ -60,7 +60,7 @@ fn decode(raw: &[u8]) -> Option<Cow<'_, [u8]>> {
 }
 
 /// The value of a hexadecimal digit.
-pub(crate) fn digit(byte: u8) -> Option<u8> {
+pub(crate) fn hex_digit_value(byte: u8) -> Option<u8> {
     match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),

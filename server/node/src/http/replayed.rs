@@ -8,18 +8,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Replays the buffered prefix, then reads from the socket.
 #[derive(Debug)]
-pub(crate) struct Replayed<S> {
+pub(crate) struct PrefixedStream<S> {
     prefix: Bytes,
     socket: S,
 }
 
-impl<S> Replayed<S> {
-    pub(crate) fn new(prefix: Bytes, socket: S) -> Replayed<S> {
-        Replayed { prefix, socket }
+impl<S> PrefixedStream<S> {
+    pub(crate) fn new(prefix: Bytes, socket: S) -> PrefixedStream<S> {
+        PrefixedStream { prefix, socket }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Replayed<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -34,7 +34,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Replayed<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Replayed<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.socket).poll_write(context, bytes)
     }

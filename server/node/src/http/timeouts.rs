@@ -1,7 +1,7 @@
 //! Connection timeouts. Requests only record their phase and a timestamp, which one lazy timer per connection checks.
 
 use crate::backlog::{Backlog, StalledResponse};
-use crate::budget::{Account, Charge};
+use crate::budget::{Account, MemoryGuard};
 use crate::clock::Clock;
 use crate::http::socket::Socket;
 use berth_wire::request_lines::{RequestLines, with_words};
@@ -100,7 +100,7 @@ impl ConnectionState {
         if self.response_state.load(Ordering::Relaxed) == RESPONSE_PENDING {
             self.response_state.store(RESPONSE_QUEUED, Ordering::Relaxed);
         }
-        self.enter(IDLE);
+        self.enter_phase(IDLE);
     }
 
     /// Marks a response as imminent, so that a client that half-closes still receives it. For a client
@@ -111,12 +111,12 @@ impl ConnectionState {
 
     /// Starts the request body timeout.
     pub(crate) fn set_reading_body(&self) {
-        self.enter(READING_BODY);
+        self.enter_phase(READING_BODY);
     }
 
     /// Records that a request is being processed, which has no timeout here.
     pub(crate) fn set_processing(&self) {
-        self.enter(PROCESSING);
+        self.enter_phase(PROCESSING);
     }
 
     /// Time until the next timeout check; `None` if the connection has timed out.
@@ -180,15 +180,15 @@ impl ConnectionState {
             .is_some_and(|(_, entry)| Pin::new(entry).poll(context).is_ready())
     }
 
-    fn enter(&self, phase: u8) {
+    fn enter_phase(&self, phase: u8) {
         self.phase.store(phase, Ordering::Relaxed);
         self.since.store(self.clock.now(), Ordering::Relaxed);
     }
 
     /// Records that request bytes arrived.
-    pub(crate) fn received(&self) {
+    pub(crate) fn record_received(&self) {
         if self.phase.load(Ordering::Relaxed) == IDLE {
-            self.enter(READING_HEADERS);
+            self.enter_phase(READING_HEADERS);
         }
     }
 
@@ -238,7 +238,7 @@ pub(crate) struct TrackedSocket<S> {
     /// Normalized bytes that hyper has not read yet.
     normalized: Vec<u8>,
     /// Memory charge for hyper's read buffer, which grows to the largest request.
-    pub(crate) buffer: Charge,
+    pub(crate) buffer: MemoryGuard,
     /// Bytes received of the current request.
     request_bytes: usize,
 }
@@ -252,7 +252,7 @@ const READ_CHUNK_BYTES: usize = 4 << 10;
 impl<S> TrackedSocket<S> {
     pub(crate) fn new(socket: S, state: Arc<ConnectionState>) -> TrackedSocket<S> {
         TrackedSocket {
-            buffer: state.account.charge(0),
+            buffer: state.account.track_memory(0),
             request_bytes: 0,
             socket,
             state,
@@ -263,7 +263,7 @@ impl<S> TrackedSocket<S> {
         }
     }
 
-    fn charge_buffer(&mut self, received: usize) {
+    fn track_buffer_memory(&mut self, received: usize) {
         if self.state.phase.load(Ordering::Relaxed) == IDLE {
             self.request_bytes = 0;
         }
@@ -291,7 +291,7 @@ impl<S: Socket> AsyncRead for TrackedSocket<S> {
         }
         if !this.normalized.is_empty() {
             this.drain_normalized(buffer);
-            this.state.received();
+            this.state.record_received();
             return Poll::Ready(Ok(()));
         }
         let before = buffer.filled().len();
@@ -313,8 +313,8 @@ impl<S: Socket> AsyncRead for TrackedSocket<S> {
             polled
         };
         if buffer.filled().len() > before {
-            self.charge_buffer(buffer.filled().len() - before);
-            self.state.received();
+            self.track_buffer_memory(buffer.filled().len() - before);
+            self.state.record_received();
         } else if matches!(polled, Poll::Ready(Ok(())))
             && buffer.remaining() > 0
             && self.state.response_state.load(Ordering::Relaxed) != NO_RESPONSE
@@ -376,12 +376,12 @@ impl<S: Socket> AsyncWrite for TrackedSocket<S> {
 #[cfg(test)]
 mod tests {
     use super::{ConnectionState, MIN_PROGRESS_BYTES};
-    use crate::budget::{Budget, Shares};
+    use crate::budget::{Budget, MemoryShares};
     use crate::clock::Clock;
 
     #[test]
     fn slow_trickle_does_not_clear_stall() {
-        let budget = std::sync::Arc::new(Budget::new(Shares::new(1 << 30, 0)));
+        let budget = std::sync::Arc::new(Budget::new(MemoryShares::new(1 << 30, 0)));
         let state = ConnectionState::new(Clock::new(), budget.open_account());
         state.record_sent(Some(10));
         assert!(!state.is_stalled());

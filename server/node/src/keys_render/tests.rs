@@ -22,7 +22,7 @@ impl Keys {
     fn new() -> Keys {
         Keys {
             store: Store::new(),
-            times: ClockOffsets::common_headers(),
+            times: ClockOffsets::zero(),
         }
     }
 

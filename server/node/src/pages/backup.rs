@@ -3,7 +3,7 @@
 //! The backup contains every write acknowledged before the request. With `?stale=true` it needs no quorum but
 //! may miss recent writes.
 
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::backup::{BackupBody, BackupHeader, secrets};
 use crate::budget::{Account, StatePin};
@@ -63,7 +63,7 @@ pub(crate) async fn backup(
     method: Method,
     RawQuery(query): RawQuery,
 ) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let stale = match query.as_deref() {
         None | Some("" | "stale=false") => false,
         Some("stale=true") => true,
@@ -75,7 +75,7 @@ pub(crate) async fn backup(
     };
     let permit = Arc::clone(&app.backups).try_acquire_owned();
     let permit = permit.map_err(|_| RouteError::Unavailable("two other backups are being taken"))?;
-    if !stale && app.handle.admit().is_err() {
+    if !stale && app.handle.check_serves_clients().is_err() {
         return Err(RouteError::Unavailable(
             "this member has old data, as after a restore of a backup: ask another one; stale=true (berth backup --stale) takes what it has",
         ));
@@ -89,7 +89,7 @@ pub(crate) async fn backup(
     let mut snapshot = app.handle.snapshot().await.map_err(unavailable)?;
     let state = account.pin(snapshot.store.view().bytes());
     let id = format!("{:016x}", crate::random::random().unwrap_or_default());
-    let encrypted = protect(&app, &mut snapshot.store, &id)
+    let encrypted = protect_secrets(&app, &mut snapshot.store, &id)
         .await
         .ok_or(RouteError::Unavailable(
             "this member cannot read cluster/ca-key.pem, which encrypts backups: ask another one",
@@ -125,10 +125,10 @@ pub(crate) async fn backup(
     Ok(([(header::CONTENT_TYPE, content_type), cluster_id], body).into_response())
 }
 
-/// Runs [`secrets::protect`] on the blocking pool.
-async fn protect(app: &App, store: &mut Store, id: &str) -> Option<bool> {
+/// Runs [`secrets::protect_secrets`] on the blocking pool.
+async fn protect_secrets(app: &App, store: &mut Store, id: &str) -> Option<bool> {
     let (mut copy, keys, id) = (store.clone(), app.ca_keys.clone(), id.to_owned());
-    let protecting = spawn_blocking(move || (secrets::protect(&mut copy, keys.as_deref(), &id), copy));
+    let protecting = spawn_blocking(move || (secrets::protect_secrets(&mut copy, keys.as_deref(), &id), copy));
     let (encrypted, copy) = protecting.await.ok()?;
     *store = copy;
     encrypted

@@ -1,6 +1,6 @@
 //! `/debug/vars`: the etcd expvars that apply here. Go's memory statistics are omitted.
 
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::api::{App, role_name};
 use crate::pages::process;
 use axum::extract::State;
@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, header};
 use std::sync::Arc;
 
 pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let status = app.handle.published().status;
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     let variables = serde_json::json!({

@@ -2,7 +2,7 @@
 //! other cluster claims this member, and the keys are within their quota and memory budget.
 
 use crate::api::App;
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::budget::SMALL_REQUEST_BYTES;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use axum::extract::State;
@@ -20,7 +20,7 @@ const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_WAL_WRITE_MS: u64 = 5_000;
 
 pub(crate) async fn health(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let metrics = &app.handle.shared.metrics;
     if let Some(reason) = unhealthy_reason(&app).await {
         Metrics::add(&metrics.unhealthy[reason], 1);

@@ -1,7 +1,7 @@
 //! Host information for the web UI, supplied by the `HostPages` implementation.
 
 use crate::api::App;
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, Method, header};
@@ -19,7 +19,7 @@ pub(crate) async fn page(
     Path(path): Path<String>,
     method: Method,
 ) -> Result<Response, RouteError> {
-    allow(&method, "GET,HEAD")?;
+    require_method(&method, "GET,HEAD")?;
     let pages = app.host_pages.as_ref().ok_or(RouteError::NotFound)?;
     let auth_enabled = app.handle.published().view.auth().is_enabled();
     let (content_type, body) = pages.respond(&path, auth_enabled).await.ok_or(RouteError::NotFound)?;

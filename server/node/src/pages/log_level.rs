@@ -1,7 +1,7 @@
 //! `/config/local/log`: changes the log level at runtime.
 
 use crate::api::App;
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::config::LogLevel;
 use axum::body::Body;
 use axum::extract::State;
@@ -18,7 +18,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts a body such as `{"Level":"DEBUG"}`.
 pub(crate) async fn log_level(State(app): State<Arc<App>>, method: Method, body: Body) -> Result<Response, RouteError> {
-    allow(&method, "PUT")?;
+    require_method(&method, "PUT")?;
     let Some(control) = &app.set_log_level else {
         return Err(RouteError::LogLevelFixed);
     };
@@ -27,7 +27,7 @@ pub(crate) async fn log_level(State(app): State<Arc<App>>, method: Method, body:
         return Err(RouteError::InvalidLogLevelBody);
     };
     let name = level_name(&document).ok_or(RouteError::InvalidLogLevelBody)?;
-    let Some(level) = level(&name) else {
+    let Some(level) = parse_level(&name) else {
         return Err(RouteError::LogLevel(name));
     };
     if !control.set(level) {
@@ -47,7 +47,7 @@ fn level_name(document: &[u8]) -> Option<String> {
     }
 }
 
-fn level(name: &str) -> Option<LogLevel> {
+fn parse_level(name: &str) -> Option<LogLevel> {
     match name.to_ascii_uppercase().as_str() {
         "CRITICAL" | "ERROR" => Some(LogLevel::Error),
         "WARNING" => Some(LogLevel::Warn),
@@ -60,7 +60,7 @@ fn level(name: &str) -> Option<LogLevel> {
 
 #[cfg(test)]
 mod tests {
-    use super::{level, level_name};
+    use super::{level_name, parse_level};
     use crate::config::LogLevel;
 
     #[test]
@@ -75,7 +75,7 @@ mod tests {
         ] {
             assert_eq!(level_name(document.as_bytes()).as_deref(), name, "{document}");
         }
-        assert_eq!(level("Warning"), Some(LogLevel::Warn));
-        assert_eq!(level("warn"), None);
+        assert_eq!(parse_level("Warning"), Some(LogLevel::Warn));
+        assert_eq!(parse_level("warn"), None);
     }
 }

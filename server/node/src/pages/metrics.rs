@@ -4,7 +4,7 @@ use crate::api::App;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use crate::pages::process::ProcessStats;
 use crate::peers::PeerStats;
-use crate::version::{COMPATIBLE, COMPATIBLE_CLUSTER};
+use crate::version::{COMPATIBLE_ETCD_CLUSTER_VERSION, COMPATIBLE_ETCD_VERSION};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_replica::Role;
@@ -23,17 +23,17 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
 
 fn render(app: &App, process: &ProcessStats) -> String {
     let mut page = Page::default();
-    server(app, &mut page);
-    log(app, &mut page);
-    store(app, &mut page);
+    write_server_metrics(app, &mut page);
+    write_wal_metrics(app, &mut page);
+    write_store_metrics(app, &mut page);
     super::metrics_v3::write_metrics(app, &mut page);
-    process_metrics(app, process, &mut page);
-    berth_state(app, &mut page);
-    votes(app, &mut page);
-    berth_traffic(app, &mut page);
-    health(app, &mut page);
-    peer_connectivity(app, &mut page);
-    network(app, &mut page);
+    write_process_metrics(app, process, &mut page);
+    write_berth_state_metrics(app, &mut page);
+    write_voter_metrics(app, &mut page);
+    write_berth_traffic_metrics(app, &mut page);
+    write_health_metrics(app, &mut page);
+    write_peer_connectivity_metrics(app, &mut page);
+    write_network_metrics(app, &mut page);
     if let Some(write_extra) = app.extra_metrics {
         write_extra(&mut page);
     }
@@ -41,7 +41,7 @@ fn render(app: &App, process: &ProcessStats) -> String {
 }
 
 /// Server and Raft metrics.
-fn server(app: &App, page: &mut Page) {
+fn write_server_metrics(app: &App, page: &mut Page) {
     let status = app.handle.published().status;
     let counters = &app.handle.shared.metrics;
     let leads = u64::from(status.role == Role::Leader);
@@ -69,20 +69,25 @@ fn server(app: &App, page: &mut Page) {
         page.sample(name, &[(label, value)], 1);
     };
     let version = "The release of etcd that this is compatible with.";
-    info("etcd_server_version", version, "server_version", COMPATIBLE);
+    info(
+        "etcd_server_version",
+        version,
+        "server_version",
+        COMPATIBLE_ETCD_VERSION,
+    );
     let cluster = "The cluster version that this is compatible with.";
     info(
         "etcd_cluster_version",
         cluster,
         "cluster_version",
         // etcd omits the patch version here.
-        COMPATIBLE_CLUSTER.trim_end_matches(".0"),
+        COMPATIBLE_ETCD_CLUSTER_VERSION.trim_end_matches(".0"),
     );
     info("etcd_server_id", "The member's id.", "server_id", &app.member_id);
 }
 
 /// WAL metrics.
-fn log(app: &App, page: &mut Page) {
+fn write_wal_metrics(app: &App, page: &mut Page) {
     let disk = &app.handle.metrics;
     let name = "etcd_disk_wal_fsync_duration_seconds";
     page.head("histogram", name, "WAL fsync latency.");
@@ -90,7 +95,7 @@ fn log(app: &App, page: &mut Page) {
 }
 
 /// Health check and disk metrics, under etcd's names and Berth's.
-fn health(app: &App, page: &mut Page) {
+fn write_health_metrics(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let get = Metrics::get;
     let healthy = get(&counters.healthy);
@@ -111,7 +116,11 @@ fn health(app: &App, page: &mut Page) {
         "Duration of the WAL write in progress.",
         write,
     );
-    page.certificate_ends(app.certificates.iter().map(|expiry| (expiry.port(), expiry.seconds())));
+    page.certificate_ends(
+        app.certificates
+            .iter()
+            .map(|expiry| (expiry.port(), expiry.expiry_unix_seconds())),
+    );
     let has_space = u64::from(app.handle.has_disk_space());
     page.gauge(
         "berth_disk_has_room",
@@ -137,7 +146,7 @@ fn health(app: &App, page: &mut Page) {
 type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
 
 /// Peer traffic under etcd's metric names. Omitted for a single-member cluster.
-fn network(app: &App, page: &mut Page) {
+fn write_network_metrics(app: &App, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
@@ -184,7 +193,7 @@ fn network(app: &App, page: &mut Page) {
 }
 
 /// v2 store metrics, under etcd's names.
-fn store(app: &App, page: &mut Page) {
+fn write_store_metrics(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let stats = app.handle.published().view.stats();
     let reads = [
@@ -226,7 +235,7 @@ fn store(app: &App, page: &mut Page) {
     page.gauge("etcd_debugging_store_watchers", "Open watches.", open);
 }
 
-fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
+fn write_process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
     page.counter("process_cpu_seconds_total", "Total CPU time.", process.cpu_seconds);
     let started = app.started.unix_timestamp_nanos() / 1_000_000;
     page.gauge(
@@ -249,7 +258,7 @@ fn process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
 }
 
 /// Raft and store state, under Berth's metric names.
-fn berth_state(app: &App, page: &mut Page) {
+fn write_berth_state_metrics(app: &App, page: &mut Page) {
     let published = app.handle.published();
     let (status, view) = (published.status, &published.view);
     let leads = u64::from(status.role == Role::Leader);
@@ -271,7 +280,7 @@ fn berth_state(app: &App, page: &mut Page) {
 }
 
 /// Voter status of each member.
-fn votes(app: &App, page: &mut Page) {
+fn write_voter_metrics(app: &App, page: &mut Page) {
     let membership = app.handle.cluster.membership();
     if membership.is_empty() {
         return;
@@ -289,7 +298,7 @@ fn votes(app: &App, page: &mut Page) {
 }
 
 /// Peer connectivity metrics. Omitted for a single-member cluster.
-fn peer_connectivity(app: &App, page: &mut Page) {
+fn write_peer_connectivity_metrics(app: &App, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
@@ -315,7 +324,7 @@ fn peer_connectivity(app: &App, page: &mut Page) {
 }
 
 /// Request, WAL, memory and connection metrics, under Berth's names.
-fn berth_traffic(app: &App, page: &mut Page) {
+fn write_berth_traffic_metrics(app: &App, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let disk = &app.handle.metrics;
     let get = Metrics::get;

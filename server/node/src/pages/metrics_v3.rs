@@ -2,16 +2,16 @@
 
 use crate::api::App;
 use crate::metrics::Metrics;
-use crate::v3_shared::{CODES, CallCounts};
+use crate::v3_shared::{CallCounts, GRPC_CODE_NAMES};
 use berth_wire::prometheus::Page;
 
 pub(super) fn write_metrics(app: &App, page: &mut Page) {
-    keyspace(app, page);
-    traffic(app, page);
-    calls(app, page);
+    write_keyspace_metrics(app, page);
+    write_traffic_metrics(app, page);
+    write_rpc_metrics(app, page);
 }
 
-fn keyspace(app: &App, page: &mut Page) {
+fn write_keyspace_metrics(app: &App, page: &mut Page) {
     let (shared, published) = (&app.handle.shared, app.handle.published());
     let keyspace = published.view.v3();
     let (watchers, (slow, pending)) = {
@@ -65,7 +65,11 @@ fn keyspace(app: &App, page: &mut Page) {
             "Transactions applied, including single puts and deletes.",
             counts.txns,
         ),
-        ("debugging_lease_granted_total", "Leases granted.", keyspace.grants()),
+        (
+            "debugging_lease_granted_total",
+            "Leases granted.",
+            keyspace.grant_count(),
+        ),
         (
             "debugging_server_lease_expired_total",
             "Expired leases.",
@@ -76,7 +80,7 @@ fn keyspace(app: &App, page: &mut Page) {
     }
 }
 
-fn traffic(app: &App, page: &mut Page) {
+fn write_traffic_metrics(app: &App, page: &mut Page) {
     let counts = &app.handle.shared.v3.counts;
     for (name, help, count) in [
         ("mvcc_range_total", "Ranges read.", &counts.ranges),
@@ -98,7 +102,7 @@ fn traffic(app: &App, page: &mut Page) {
 }
 
 /// Per-method RPC counters, for methods called over gRPC or the JSON gateway.
-fn calls(app: &App, page: &mut Page) {
+fn write_rpc_metrics(app: &App, page: &mut Page) {
     let Some(all) = app.handle.shared.v3.counts.calls.get() else {
         return;
     };
@@ -118,7 +122,7 @@ fn calls(app: &App, page: &mut Page) {
     let name = "grpc_server_handled_total";
     page.head("counter", name, "RPCs completed, by status code.");
     for counts in called() {
-        let by_code = CODES.into_iter().zip(counts.handled.iter().map(Metrics::get));
+        let by_code = GRPC_CODE_NAMES.into_iter().zip(counts.handled.iter().map(Metrics::get));
         for (code, count) in by_code.filter(|(code, count)| *count > 0 || *code == "OK") {
             page.sample(name, &[&[("grpc_code", code)], &labels(counts)[..]].concat(), count);
         }

@@ -1,6 +1,6 @@
 //! `/ui`: the web UI. Its assets are embedded in the binary, and it fetches data through the regular client API.
 
-use crate::api::error::{self, RouteError, allow};
+use crate::api::error::{self, RouteError, require_method};
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
@@ -67,7 +67,7 @@ const FILES: &[File] = &files! {
 
 /// Serves the UI's HTML. Asset URLs are relative, so it also works under a reverse proxy's path prefix.
 pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
-    allow(&method, "GET,HEAD")?;
+    require_method(&method, "GET,HEAD")?;
     Ok(PAGE.respond(&headers))
 }
 
@@ -81,7 +81,7 @@ pub(crate) async fn file(Path(name): Path<String>, method: Method, headers: Head
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
         return Ok(error::page_not_found().await);
     };
-    allow(&method, "GET,HEAD")?;
+    require_method(&method, "GET,HEAD")?;
     Ok(file.respond(&headers))
 }
 

@@ -1,12 +1,12 @@
 //! `/version`.
 
-use crate::api::error::{RouteError, allow};
-use crate::version::document;
+use crate::api::error::{RouteError, require_method};
+use crate::version::version_json;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 
 pub(crate) async fn version(method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let json = HeaderValue::from_static("application/json");
-    Ok(([(header::CONTENT_TYPE, json)], document()).into_response())
+    Ok(([(header::CONTENT_TYPE, json)], version_json()).into_response())
 }

@@ -22,7 +22,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether another cluster claims this member.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct ForeignClusterClaim {
     /// Monotonic time of the last claim by another cluster.
     last: Mutex<Option<Millis>>,
     /// Client requests are rejected. Persists across restarts.
@@ -39,13 +39,13 @@ struct Claimant {
     claimed_id: u64,
 }
 
-impl Claim {
-    pub(super) fn new(marker: ClaimMarker) -> Claim {
+impl ForeignClusterClaim {
+    pub(super) fn new(marker: ClaimMarker) -> ForeignClusterClaim {
         let persisted = marker.read();
         if let Some(text) = &persisted {
             tracing::error!("no client is served: {}", text.trim_end());
         }
-        Claim {
+        ForeignClusterClaim {
             last: Mutex::default(),
             blocks_clients: AtomicBool::new(persisted.is_some()),
             marker,
@@ -151,7 +151,7 @@ impl Cluster {
                 if info.cluster == self.identity.cluster {
                     return None;
                 }
-                if let Some(claimant) = self.claimant(info) {
+                if let Some(claimant) = self.find_claiming_cluster(info) {
                     return Some(claimant);
                 }
             }
@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     /// The claimant, if `info` describes a cluster that has a leader and lists this member's peer URL.
-    fn claimant(&self, info: ClusterInfo) -> Option<Claimant> {
+    fn find_claiming_cluster(&self, info: ClusterInfo) -> Option<Claimant> {
         let is_own = |urls: &[String]| urls.iter().any(|url| self.local_member.peer_urls.contains(url));
         let (own, others): (Vec<_>, Vec<_>) = info.members.into_iter().partition(|member| is_own(&member.peer_urls));
         let claimed_id = own.first().filter(|_| info.led)?.id;

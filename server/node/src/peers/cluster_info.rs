@@ -97,7 +97,7 @@ async fn exchange(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, Link
         protocol: frame::Hello::protocol(),
         versions: VERSIONS,
     };
-    frame::put_json(&mut bytes, FrameKind::Question, &request);
+    frame::append_json_frame(&mut bytes, FrameKind::Question, &request);
     wire::send(&mut socket, &bytes).await?;
     let kind = frame::read(&mut socket, &mut bytes).await?;
     if kind == FrameKind::Refuse {
@@ -123,10 +123,10 @@ pub(crate) async fn serve(
         || request.versions.1 < VERSIONS.0
     {
         let reason = RejectReason::Version;
-        frame::put_json(&mut bytes, FrameKind::Refuse, &Refuse { reason });
+        frame::append_json_frame(&mut bytes, FrameKind::Refuse, &Refuse { reason });
         listener::write_response(socket, &bytes).await?;
         return Err(InboundError::Refused(reason));
     }
-    frame::put_json(&mut bytes, FrameKind::ClusterInfo, &cluster.info());
+    frame::append_json_frame(&mut bytes, FrameKind::ClusterInfo, &cluster.info());
     listener::write_response(socket, &bytes).await
 }

@@ -53,7 +53,7 @@ async fn exchange(
     request: &MembershipChange,
 ) -> Result<ChangeOutcome, FrameError> {
     let mut bytes = Vec::new();
-    frame::put_json(&mut bytes, FrameKind::MembershipChange, request);
+    frame::append_json_frame(&mut bytes, FrameKind::MembershipChange, request);
     wire::send(socket, &bytes).await?;
     let kind = frame::read(socket, &mut bytes).await?;
     if kind != FrameKind::Verdict {
@@ -76,7 +76,7 @@ pub(crate) async fn serve(
     // No timeout is needed: the replica has its own, and a stopped event loop drops the reply channel.
     let outcome = cluster.submit_change(request).await;
     bytes.clear();
-    frame::put_json(&mut bytes, FrameKind::Verdict, &outcome);
+    frame::append_json_frame(&mut bytes, FrameKind::Verdict, &outcome);
     listener::write_response(socket, &bytes).await
 }
 

@@ -26,7 +26,7 @@ const MAX_TEXT_BYTES: usize = 1 << 10;
 pub(crate) const HEADER_BYTES: usize = 9;
 
 /// The payload buffer grows in steps of this size as bytes arrive.
-const STEP_BYTES: usize = 64 << 10;
+const BUFFER_GROWTH_BYTES: usize = 64 << 10;
 
 /// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub(crate) enum FrameError {
 }
 
 /// Appends an encoded frame.
-pub(crate) fn put(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
+pub(crate) fn append_frame(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
     // Payloads are limited to far below 4 GiB, and the receiver would reject a larger one.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_be_bytes());
@@ -123,9 +123,9 @@ pub(crate) fn put(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
 }
 
 /// Appends a frame with a JSON payload.
-pub(crate) fn put_json(out: &mut Vec<u8>, kind: FrameKind, document: &impl Serialize) {
+pub(crate) fn append_json_frame(out: &mut Vec<u8>, kind: FrameKind, document: &impl Serialize) {
     // Serializing strings and numbers cannot fail.
-    put(out, kind, &serde_json::to_vec(document).unwrap_or_default());
+    append_frame(out, kind, &serde_json::to_vec(document).unwrap_or_default());
 }
 
 fn checksum(kind: u8, payload: &[u8]) -> u32 {
@@ -174,7 +174,7 @@ async fn read_filtered(
     payload.clear();
     while payload.len() < length {
         let start = payload.len();
-        payload.resize(length.min(start + STEP_BYTES), 0);
+        payload.resize(length.min(start + BUFFER_GROWTH_BYTES), 0);
         from.read_exact(&mut payload[start..]).await?;
     }
     if checksum(byte, payload) != u32::from_be_bytes([c0, c1, c2, c3]) {
@@ -208,7 +208,7 @@ pub(crate) struct MemberAttributes {
 }
 
 impl MemberAttributes {
-    pub(crate) fn of(member: &Member) -> MemberAttributes {
+    pub(crate) fn from_member(member: &Member) -> MemberAttributes {
         MemberAttributes {
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
@@ -216,7 +216,7 @@ impl MemberAttributes {
         }
     }
 
-    pub(crate) fn member(self, id: u64) -> Member {
+    pub(crate) fn into_member(self, id: u64) -> Member {
         Member {
             id,
             name: self.name,
@@ -291,7 +291,7 @@ pub(crate) struct Refuse {
 
 #[cfg(test)]
 mod tests {
-    use super::{FrameError, FrameKind, KINDS, put, read};
+    use super::{FrameError, FrameKind, KINDS, append_frame, read};
 
     fn read_back(bytes: &[u8]) -> Result<(FrameKind, Vec<u8>), FrameError> {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
@@ -307,7 +307,7 @@ mod tests {
         for (kind, _, limit) in KINDS {
             let payload = vec![7; limit.min(70_000)];
             let mut bytes = Vec::new();
-            put(&mut bytes, kind, &payload);
+            append_frame(&mut bytes, kind, &payload);
             assert!(matches!(read_back(&bytes), Ok(found) if found == (kind, payload)));
             for at in [0, 4, 8, bytes.len() - 1] {
                 let mut damaged = bytes.clone();
@@ -325,7 +325,7 @@ mod tests {
             .expect("a runtime");
         for (kind, ..) in KINDS {
             let mut bytes = Vec::new();
-            put(&mut bytes, kind, &[]);
+            append_frame(&mut bytes, kind, &[]);
             // The frame must be rejected before any payload arrives.
             bytes[0..4].copy_from_slice(&8_u32.to_be_bytes());
             let mut payload = Vec::new();

@@ -89,13 +89,13 @@ fn examples() -> Vec<Vec<u8>> {
     };
     let reason = RejectReason::Busy;
     let mut all = vec![Vec::new(); 7];
-    frame::put_json(&mut all[0], FrameKind::Hello, &hello);
-    frame::put_json(&mut all[1], FrameKind::Accept, &accept);
-    frame::put_json(&mut all[2], FrameKind::Refuse, &Refuse { reason });
-    frame::put_json(&mut all[3], FrameKind::Question, &request);
-    frame::put_json(&mut all[4], FrameKind::Verdict, &ChangeOutcome::Made);
-    frame::put(&mut all[5], FrameKind::Ping, &[1; 8]);
-    frame::put(&mut all[6], FrameKind::Chunk, &[7; 300]);
+    frame::append_json_frame(&mut all[0], FrameKind::Hello, &hello);
+    frame::append_json_frame(&mut all[1], FrameKind::Accept, &accept);
+    frame::append_json_frame(&mut all[2], FrameKind::Refuse, &Refuse { reason });
+    frame::append_json_frame(&mut all[3], FrameKind::Question, &request);
+    frame::append_json_frame(&mut all[4], FrameKind::Verdict, &ChangeOutcome::Made);
+    frame::append_frame(&mut all[5], FrameKind::Ping, &[1; 8]);
+    frame::append_frame(&mut all[6], FrameKind::Chunk, &[7; 300]);
     all
 }
 

@@ -71,7 +71,7 @@ pub(crate) async fn serve(
             let members: Vec<MemberDocument> = cluster.members().into_iter().map(MemberDocument::from).collect();
             ("200 OK", serde_json::to_string(&members).unwrap_or_default() + "\n")
         }
-        (Some("GET"), Some("/version")) => ("200 OK", version::document()),
+        (Some("GET"), Some("/version")) => ("200 OK", version::version_json()),
         _ => ("501 Not Implemented", WRONG_PORT_BODY.to_owned()),
     };
     let head = format!(

@@ -41,7 +41,7 @@ impl Link {
         }
     }
 
-    pub(super) fn up(&self, stream: StreamKind) -> &AtomicBool {
+    pub(super) fn connected_flag(&self, stream: StreamKind) -> &AtomicBool {
         match stream {
             StreamKind::Control => &self.control_up,
             StreamKind::Bulk | StreamKind::Snapshot | StreamKind::MembershipChange => &self.bulk_up,

@@ -31,10 +31,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for writing a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Inbox quota per peer stream, in units of [`UNIT_BYTES`]. Reading pauses while it is exhausted.
+/// Inbox quota per peer stream, in units of [`QUOTA_UNIT_BYTES`]. Reading pauses while it is exhausted.
 const INBOX_QUOTA_UNITS: usize = 16 << 10;
 /// Bytes per inbox quota permit.
-const UNIT_BYTES: usize = 1 << 10;
+const QUOTA_UNIT_BYTES: usize = 1 << 10;
 /// Backoff after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum inbox quotas retained across reconnects. The table is cleared on overflow.
@@ -95,7 +95,7 @@ pub(crate) fn serve(
         rejections: Mutex::default(),
     });
     for listener in listeners {
-        let (listener, _) = listener.parts();
+        let (listener, _) = listener.into_parts();
         tokio::spawn(accept(
             alive_guard.clone(),
             listener,
@@ -128,12 +128,12 @@ async fn accept(
             }
         };
         let probation = unidentified.admit(address.ip());
-        let revoked = OptionFuture::from(port.access.as_ref().map(HostAccess::revoked));
+        let revoked = OptionFuture::from(port.access.as_ref().map(HostAccess::wait_for_revocation));
         let (port, mut stopped, alive_guard) = (Arc::clone(&port), stopped.clone(), alive_guard.clone());
         tokio::spawn(async move {
             let _alive = alive_guard;
             tokio::select! {
-                served = connection(socket, &port, probation) => {
+                served = serve_connection(socket, &port, probation) => {
                     if let Err(error) = served {
                         tracing::debug!(error = &error as &dyn std::error::Error, "peer connection closed");
                     }
@@ -196,7 +196,7 @@ async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(Peer
         && access.is_removed(&host)
     {
         let (mut frame, reason) = (Vec::new(), RejectReason::Removed);
-        frame::put_json(&mut frame, FrameKind::Refuse, &Refuse { reason });
+        frame::append_json_frame(&mut frame, FrameKind::Refuse, &Refuse { reason });
         write_response(&mut socket, &frame).await?;
         return Err(InboundError::Refused(reason));
     }
@@ -215,7 +215,7 @@ async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(Peer
     Ok(None)
 }
 
-async fn connection(socket: TcpStream, port: &PeerServer, probation: PendingAuth) -> Result<(), InboundError> {
+async fn serve_connection(socket: TcpStream, port: &PeerServer, probation: PendingAuth) -> Result<(), InboundError> {
     let Some((socket, hello)) = probation
         .run(read_hello(socket, port))
         .await
@@ -232,7 +232,7 @@ async fn connection(socket: TcpStream, port: &PeerServer, probation: PendingAuth
         .access
         .as_ref()
         .zip(host.as_deref())
-        .map(|(access, host)| access.removed(host));
+        .map(|(access, host)| access.wait_until_removed(host));
     tokio::select! {
         served = serve_member(socket, port, hello) => served,
         Some(()) = OptionFuture::from(removed) => Err(InboundError::Refused(RejectReason::Removed)),
@@ -251,14 +251,14 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
             let accept = Accept {
                 version,
                 birth: port.cluster.data_dir_id,
-                about: MemberAttributes::of(&port.cluster.local_member),
+                about: MemberAttributes::from_member(&port.cluster.local_member),
             };
-            frame::put_json(&mut payload, FrameKind::Accept, &accept);
+            frame::append_json_frame(&mut payload, FrameKind::Accept, &accept);
             write_response(&mut socket, &payload).await?;
         }
         Err(reason) => {
             port.log_rejection(from, reason);
-            frame::put_json(&mut payload, FrameKind::Refuse, &Refuse { reason });
+            frame::append_json_frame(&mut payload, FrameKind::Refuse, &Refuse { reason });
             write_response(&mut socket, &payload).await?;
             return Err(InboundError::Refused(reason));
         }
@@ -297,7 +297,7 @@ impl PeerServer {
 }
 
 /// Decodes a Raft message and checks that its sender and recipient match the connection.
-pub(crate) fn message(cluster: &Cluster, from: u64, payload: &[u8]) -> Result<Message, InboundError> {
+pub(crate) fn decode_peer_message(cluster: &Cluster, from: u64, payload: &[u8]) -> Result<Message, InboundError> {
     let message = decode_message(payload)?;
     if message.from == from && message.to == cluster.identity.member {
         Ok(message)
@@ -328,14 +328,14 @@ async fn receive(socket: PeerStream, port: &PeerServer, from: u64, quota: &Arc<S
                 link.log_space.set(LogSpace::from_ping(&payload));
             }
             pong.clear();
-            frame::put(&mut pong, FrameKind::Pong, &payload);
+            frame::append_frame(&mut pong, FrameKind::Pong, &payload);
             write_response(&mut socket, &pong).await?;
         } else if kind == FrameKind::Message {
-            let message = message(cluster, from, &payload)?;
+            let message = decode_peer_message(cluster, from, &payload)?;
             if message.get_msg_type() == MessageType::MsgAppend {
                 cluster.appends_received.fetch_add(1, Ordering::Relaxed);
             }
-            let units = (payload.len() / UNIT_BYTES + 1).min(INBOX_QUOTA_UNITS);
+            let units = (payload.len() / QUOTA_UNIT_BYTES + 1).min(INBOX_QUOTA_UNITS);
             let units = u32::try_from(units).unwrap_or(u32::MAX);
             // Cannot fail: the semaphore is never closed.
             let permit = Arc::clone(quota).acquire_many_owned(units).await.ok();

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Bit offset of the status in the ping payload.
-const SHIFT: u32 = 62;
+const STATUS_BIT_OFFSET: u32 = 62;
 
 /// Which writes a member's WAL has space for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl LogSpace {
 
     /// Packs this status and a timestamp into a ping payload.
     pub(super) fn to_ping(self, micros: u64) -> u64 {
-        ping_timestamp(micros) | u64::from(self as u8) << SHIFT
+        ping_timestamp(micros) | u64::from(self as u8) << STATUS_BIT_OFFSET
     }
 
     /// Extracts the status from a ping payload.
@@ -63,7 +63,7 @@ impl LogSpace {
 
 /// Extracts the timestamp from a ping payload.
 pub(super) fn ping_timestamp(number: u64) -> u64 {
-    number & ((1 << SHIFT) - 1)
+    number & ((1 << STATUS_BIT_OFFSET) - 1)
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ impl Outbox {
             && bytes <= MAX_DIRECT_WRITE_BYTES
         {
             let mut frame = Vec::new();
-            frame::put(&mut frame, FrameKind::Message, &encode_message(&message));
+            frame::append_frame(&mut frame, FrameKind::Message, &encode_message(&message));
             // If nothing is written, the socket is full or broken; the connection's task handles both.
             let written = (&*socket).write(&frame).unwrap_or(0);
             link.record_sent(written);

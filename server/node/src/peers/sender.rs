@@ -94,10 +94,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
                 backoff = INITIAL_BACKOFF;
                 link.log_recovery();
                 locked(&cluster.discovered_urls).remove(&link.id);
-                link.up(stream).store(true, Ordering::Relaxed);
+                link.connected_flag(stream).store(true, Ordering::Relaxed);
                 let result = write_loop(socket, &cluster, &link, stream, &mut outbox_rx).await;
                 outbox_rx.disable_direct_writes();
-                link.up(stream).store(false, Ordering::Relaxed);
+                link.connected_flag(stream).store(false, Ordering::Relaxed);
                 link.has_dropped.store(true, Ordering::Relaxed);
                 match result {
                     Ok(()) => return,
@@ -126,7 +126,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
                 }
             }
         }
-        if discard(&cluster, &link, &mut outbox_rx, jittered(backoff))
+        if discard_queued_messages(&cluster, &link, &mut outbox_rx, jittered(backoff))
             .await
             .is_err()
         {
@@ -140,7 +140,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
 struct QueueClosed;
 
 /// Drops queued messages for `duration`, except forwarded writes, which are returned to the inbox.
-async fn discard(
+async fn discard_queued_messages(
     cluster: &Cluster,
     link: &Link,
     outbox_rx: &mut OutboxReceiver,
@@ -200,7 +200,7 @@ async fn handshake(
     stream: StreamKind,
 ) -> Result<PeerStream, LinkError> {
     let mut bytes = Vec::new();
-    frame::put_json(&mut bytes, FrameKind::Hello, &cluster.hello(id, stream));
+    frame::append_json_frame(&mut bytes, FrameKind::Hello, &cluster.hello(id, stream));
     wire::send(&mut socket, &bytes).await?;
     let kind = frame::read(&mut socket, &mut bytes).await?;
     if kind == FrameKind::Refuse {
@@ -260,7 +260,7 @@ pub(super) async fn write_loop(
         let mut ping = None;
         tokio::select! {
             outgoing = outbox_rx.recv() => match outgoing {
-                Some(outgoing) => put(&mut bytes, link, &outgoing),
+                Some(outgoing) => encode_outgoing(&mut bytes, link, &outgoing),
                 None => return Ok(()),
             },
             _ = pings.tick() => {
@@ -279,12 +279,12 @@ pub(super) async fn write_loop(
         while bytes.len() < BATCH_BYTES
             && let Some(outgoing) = outbox_rx.try_recv()
         {
-            put(&mut bytes, link, &outgoing);
+            encode_outgoing(&mut bytes, link, &outgoing);
         }
         // The ping must follow the queued data, which may be the tail of a partially written frame.
         if let Some(now) = ping {
             let number = cluster.log_space.get().to_ping(now);
-            frame::put(&mut bytes, FrameKind::Ping, &number.to_be_bytes());
+            frame::append_frame(&mut bytes, FrameKind::Ping, &number.to_be_bytes());
         }
         match timeout(WRITE_TIMEOUT, wire::send(&mut writer, &bytes)).await {
             Ok(written) => written?,
@@ -307,17 +307,17 @@ fn until_next_ping(wall_ms: i64) -> Duration {
     PING_INTERVAL.saturating_sub(passed).max(PING_INTERVAL / 10)
 }
 
-fn put(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
+fn encode_outgoing(bytes: &mut Vec<u8>, link: &Link, outgoing: &Outgoing) {
     match outgoing {
         Outgoing::Message(message, size) => {
-            frame::put(bytes, FrameKind::Message, &encode_message(message));
+            frame::append_frame(bytes, FrameKind::Message, &encode_message(message));
             link.queued_bytes.fetch_sub(*size, Ordering::Relaxed);
         }
         Outgoing::Remainder(rest, size) => {
             bytes.extend_from_slice(rest);
             link.queued_bytes.fetch_sub(*size, Ordering::Relaxed);
         }
-        Outgoing::Removed => frame::put(bytes, FrameKind::Removed, &[]),
+        Outgoing::Removed => frame::append_frame(bytes, FrameKind::Removed, &[]),
     }
 }
 

@@ -62,7 +62,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
     };
     let mut socket = sender::connect(cluster, link, StreamKind::Snapshot).await?;
     let mut bytes = Vec::new();
-    frame::put(&mut bytes, FrameKind::Snapshot, &encode_message(message));
+    frame::append_frame(&mut bytes, FrameKind::Snapshot, &encode_message(message));
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
     let mut payload = Vec::new();
     for (number, chunk) in store.chunks() {
@@ -72,7 +72,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
         sum = crc32c::crc32c_append(sum, &payload);
         count += 1;
         total += chunk.len() as u64;
-        frame::put(&mut bytes, FrameKind::Chunk, &payload);
+        frame::append_frame(&mut bytes, FrameKind::Chunk, &payload);
         if bytes.len() >= BATCH_BYTES {
             write(&mut socket, &bytes).await?;
             link.record_sent(bytes.len());
@@ -82,7 +82,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
     payload.clear();
     payload.extend_from_slice(&count.to_be_bytes());
     payload.extend_from_slice(&sum.to_be_bytes());
-    frame::put(&mut bytes, FrameKind::End, &payload);
+    frame::append_frame(&mut bytes, FrameKind::End, &payload);
     write(&mut socket, &bytes).await?;
     let kind = match timeout(ACK_TIMEOUT, frame::read(&mut socket, &mut bytes)).await {
         Ok(read) => read?,
@@ -113,13 +113,13 @@ pub(crate) async fn receive(
 ) -> Result<(), InboundError> {
     let mut bytes = Vec::new();
     let Ok(_permit) = snapshots.try_acquire() else {
-        return fail(&mut socket, "another snapshot is being received").await;
+        return reject_snapshot(&mut socket, "another snapshot is being received").await;
     };
     let kind = listener::read_frame(&mut socket, &mut bytes, CHUNK_TIMEOUT).await?;
     if kind != FrameKind::Snapshot {
         return Err(FrameError::Unexpected(kind).into());
     }
-    let message = listener::message(cluster, from, &bytes)?;
+    let message = listener::decode_peer_message(cluster, from, &bytes)?;
     if message.get_msg_type() != MessageType::MsgSnapshot {
         return Err(InboundError::WrongMember);
     }
@@ -136,10 +136,10 @@ pub(crate) async fn receive(
                 None,
             );
             bytes.clear();
-            frame::put(&mut bytes, FrameKind::Done, &[]);
+            frame::append_frame(&mut bytes, FrameKind::Done, &[]);
             listener::write_response(&mut socket, &bytes).await
         }
-        Err(reason) => fail(&mut socket, &reason).await,
+        Err(reason) => reject_snapshot(&mut socket, &reason).await,
     }
 }
 
@@ -176,9 +176,9 @@ async fn receive_chunks(socket: &mut PeerStream, bytes: &mut Vec<u8>) -> Result<
     Ok(restorer.finish().map_err(|error| error.to_string()))
 }
 
-async fn fail(socket: &mut PeerStream, reason: &str) -> Result<(), InboundError> {
+async fn reject_snapshot(socket: &mut PeerStream, reason: &str) -> Result<(), InboundError> {
     tracing::warn!(reason, "snapshot refused");
     let mut bytes = Vec::new();
-    frame::put(&mut bytes, FrameKind::Failed, reason.as_bytes());
+    frame::append_frame(&mut bytes, FrameKind::Failed, reason.as_bytes());
     listener::write_response(socket, &bytes).await
 }

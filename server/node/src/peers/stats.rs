@@ -42,12 +42,12 @@ impl PeerStats {
         };
         self.maximum = self.maximum.max(millis);
         let before = self.average;
-        self.average += (millis - before) / count(self.samples);
+        self.average += (millis - before) / count_to_f64(self.samples);
         self.squares += (millis - before) * (millis - self.average);
     }
 
     pub(crate) fn deviation(&self) -> f64 {
-        (self.squares / count(self.samples.max(1))).sqrt()
+        (self.squares / count_to_f64(self.samples.max(1))).sqrt()
     }
 }
 
@@ -56,6 +56,6 @@ impl PeerStats {
     clippy::cast_precision_loss,
     reason = "a mean needs no more than 53 bits of its count"
 )]
-fn count(samples: u64) -> f64 {
+fn count_to_f64(samples: u64) -> f64 {
     samples as f64
 }

@@ -60,7 +60,7 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Hello {
         to: 1,
         birth: 5,
         stream: StreamKind::Control,
-        about: MemberAttributes::of(&member(2, "b", &["http://c2"])),
+        about: MemberAttributes::from_member(&member(2, "b", &["http://c2"])),
         led: false,
     };
     change(&mut hello);
@@ -128,12 +128,12 @@ fn self_reported_attributes_are_published() {
     assert_eq!(urls, [1, 1, 0], "client URLs are listed before they are published");
     let mut membership = Membership::bootstrap(&[1, 2, 3]);
     for id in [1, 2] {
-        let next = cluster.unpublished().expect("not published");
+        let next = cluster.member_with_unpublished_attributes().expect("not published");
         assert_eq!(next.id, id);
         membership.members.insert(id, next);
         cluster.membership.store(Arc::new(membership.clone()));
     }
-    assert_eq!(cluster.unpublished(), None);
+    assert_eq!(cluster.member_with_unpublished_attributes(), None);
     assert_eq!(names(&cluster), [known("a", 1), known("b", 1), known("c", 0)]);
 }
 
@@ -148,7 +148,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
         let mut membership = Membership::bootstrap(&[1, 2, 3]);
         membership
             .members
-            .insert(1, cluster.unpublished().expect("not published"));
+            .insert(1, cluster.member_with_unpublished_attributes().expect("not published"));
         membership.members.insert(2, before.clone());
         cluster.membership.store(Arc::new(membership.clone()));
         let moved = ["http://127.0.0.1:22".to_owned()];
@@ -157,7 +157,12 @@ fn dynamic_addresses_use_reported_peer_urls() {
         let both = [moved[0].clone(), before.peer_urls[0].clone()];
         let wanted = if moves { &both[..] } else { &before.peer_urls };
         assert_eq!(cluster.peer_urls(2), wanted);
-        assert_eq!(cluster.unpublished().is_some_and(|next| next.peer_urls == moved), moves);
+        assert_eq!(
+            cluster
+                .member_with_unpublished_attributes()
+                .is_some_and(|next| next.peer_urls == moved),
+            moves
+        );
         // Another member's address is not reassigned until that member reports its new one.
         let other = Member {
             peer_urls: moved.to_vec(),
@@ -165,7 +170,7 @@ fn dynamic_addresses_use_reported_peer_urls() {
         };
         membership.members.insert(3, other);
         cluster.membership.store(Arc::new(membership));
-        assert_eq!(cluster.unpublished(), None);
+        assert_eq!(cluster.member_with_unpublished_attributes(), None);
     }
 }
 
@@ -246,7 +251,7 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
             let kind = frame::read(&mut socket, &mut payload).await.expect("a frame");
             if kind == FrameKind::Ping {
                 pong.clear();
-                frame::put(&mut pong, FrameKind::Pong, &payload);
+                frame::append_frame(&mut pong, FrameKind::Pong, &payload);
                 socket.write_all(&pong).await.expect("pong sent");
                 continue;
             }

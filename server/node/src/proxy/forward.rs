@@ -1,7 +1,7 @@
 //! HTTP request forwarding in the gateway.
 
 use crate::api::body::{self, FormError, MAX_FORM_BYTES};
-use crate::budget::{Account, Budget, Shares, memory_limit};
+use crate::budget::{Account, Budget, MemoryShares, memory_limit};
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
 use crate::proxy::health::EjectableBody;
@@ -44,10 +44,12 @@ type Body = BoxBody<Bytes, std::io::Error>;
 
 fn body_error_response(error: &FormError) -> Response<Body> {
     match error {
-        FormError::TooLarge => message(StatusCode::PAYLOAD_TOO_LARGE, "proxy: request body too large"),
-        FormError::Truncated => message(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
-        FormError::Stalled => message(StatusCode::REQUEST_TIMEOUT, "proxy: timed out reading the request body"),
-        FormError::Overloaded => message(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests"),
+        FormError::TooLarge => json_error_response(StatusCode::PAYLOAD_TOO_LARGE, "proxy: request body too large"),
+        FormError::Truncated => json_error_response(StatusCode::BAD_REQUEST, "proxy: unexpected EOF"),
+        FormError::Stalled => {
+            json_error_response(StatusCode::REQUEST_TIMEOUT, "proxy: timed out reading the request body")
+        }
+        FormError::Overloaded => json_error_response(StatusCode::SERVICE_UNAVAILABLE, "proxy: too many requests"),
     }
 }
 
@@ -65,7 +67,7 @@ impl Gateway {
         Gateway {
             members,
             read_only: config.read_only,
-            budget: Arc::new(Budget::new(Shares::new(memory_limit(), 0))),
+            budget: Arc::new(Budget::new(MemoryShares::new(memory_limit(), 0))),
         }
     }
 
@@ -108,7 +110,7 @@ impl Gateway {
             Err(error) => return with_connection_close(body_error_response(&error)),
         };
         strip_hop_by_hop(&mut head.headers);
-        forwarded_for(&mut head.headers, client);
+        append_forwarded_for(&mut head.headers, client);
         let mut response = std::pin::pin!(self.forward(&head, body));
         if let Ok(response) = tokio::time::timeout(UPLOAD_POOL_TIMEOUT, &mut response).await {
             return response;
@@ -120,7 +122,7 @@ impl Gateway {
     async fn forward(&self, head: &http::request::Parts, body: Bytes) -> Response<Body> {
         let urls = self.members.available();
         if urls.is_empty() {
-            return message(
+            return json_error_response(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "proxy: zero endpoints currently available",
             );
@@ -194,7 +196,7 @@ impl Gateway {
 
 fn bad_gateway(count: usize) -> Response<Body> {
     let text = format!("proxy: unable to get response from {count} endpoint(s)");
-    message(StatusCode::BAD_GATEWAY, &text)
+    json_error_response(StatusCode::BAD_GATEWAY, &text)
 }
 
 fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
@@ -204,7 +206,7 @@ fn text_response(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     response
 }
 
-fn message(status: StatusCode, text: &str) -> Response<Body> {
+fn json_error_response(status: StatusCode, text: &str) -> Response<Body> {
     let document = serde_json::json!({ "message": text }).to_string();
     let mut response = text_response(status, document);
     let json = HeaderValue::from_static("application/json");
@@ -246,7 +248,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
 }
 
 /// Appends the client's address to `X-Forwarded-For`.
-fn forwarded_for(headers: &mut HeaderMap, client: SocketAddr) {
+fn append_forwarded_for(headers: &mut HeaderMap, client: SocketAddr) {
     let before: Vec<&str> = headers
         .get_all(FORWARDED_FOR)
         .iter()
@@ -280,7 +282,7 @@ mod tests {
             headers.append(name, HeaderValue::from_static(value));
         }
         strip_hop_by_hop(&mut headers);
-        forwarded_for(&mut headers, SocketAddr::from(([127, 0, 0, 1], 9)));
+        append_forwarded_for(&mut headers, SocketAddr::from(([127, 0, 0, 1], 9)));
         let mut left: Vec<String> = headers
             .iter()
             .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))

@@ -98,7 +98,7 @@ impl Members {
             interval: config.refresh_interval,
             state_file: config.state_file.clone(),
         };
-        members.set(endpoints);
+        members.set_endpoints(endpoints);
         Ok(members)
     }
 
@@ -136,7 +136,7 @@ impl Members {
     }
 
     /// Replaces the endpoints with a shuffled list, keeping the failure state of existing ones.
-    fn set(&self, urls: Vec<String>) {
+    fn set_endpoints(&self, urls: Vec<String>) {
         let mut fresh: Vec<Endpoint> = Vec::new();
         for url in urls.into_iter().take(MAX_MEMBERS) {
             let url = url.trim_end_matches('/').to_owned();
@@ -256,7 +256,7 @@ impl Members {
         }
         let complete = members.iter().all(|member| !member.client_urls.is_empty());
         let peers: Vec<String> = members.into_iter().flat_map(|member| member.peer_urls).collect();
-        self.set(clients);
+        self.set_endpoints(clients);
         let mut known = self.peer_urls.lock().unwrap_or_else(PoisonError::into_inner);
         let saved = self.state_file.as_ref().is_none_or(|file| file.exists());
         if !peers.is_empty() && (*known != peers || !saved) {
@@ -348,7 +348,7 @@ async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Optio
 }
 
 /// Refreshes the member list periodically, more often until the first success.
-pub(super) async fn track(members: Arc<Members>) {
+pub(super) async fn refresh_periodically(members: Arc<Members>) {
     let (mut initialized, mut attempts) = (false, 0);
     loop {
         match members.refresh().await {

@@ -2,17 +2,20 @@
 //! reconnects and gets another.
 
 use super::members::Members;
-use crate::http::{HTTP2_PREFACE, Replayed};
+use crate::http::{HTTP2_PREFACE, PrefixedStream};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 /// Reads just enough to detect the HTTP/2 preface. `None` if the client disconnects first.
-pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, Replayed<S>)> {
+pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, PrefixedStream<S>)> {
     let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
     while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
         socket.read_buf(&mut first).await.ok().filter(|count| *count > 0)?;
     }
-    Some((first.starts_with(HTTP2_PREFACE), Replayed::new(first.freeze(), socket)))
+    Some((
+        first.starts_with(HTTP2_PREFACE),
+        PrefixedStream::new(first.freeze(), socket),
+    ))
 }
 
 /// Copies bytes between the client and a member until the connection closes.

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 /// Maximum idle connections per member; further ones are closed.
-const MAX_IDLE: usize = 64;
+const MAX_IDLE_CONNECTIONS: usize = 64;
 /// Idle connections older than this are not reused. Members close idle connections too, and racing with that
 /// would lose a write.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -166,7 +166,7 @@ impl Upstream {
             let mut idle = upstream.idle.lock().unwrap_or_else(PoisonError::into_inner);
             let pooled = idle.entry(url).or_default();
             pooled.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
-            if pooled.len() < MAX_IDLE {
+            if pooled.len() < MAX_IDLE_CONNECTIONS {
                 pooled.push((Instant::now(), sender));
             }
         });

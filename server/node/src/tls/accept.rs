@@ -22,7 +22,7 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// connections wait, which counts against their timeout.
 const MAX_HANDSHAKES: usize = 1_024;
 /// Handshake failures logged as warnings per interval; the rest are logged at debug level.
-const MAX_LOGGED: u32 = 10;
+const MAX_WARNINGS_PER_INTERVAL: u32 = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a TLS connection could not be established.
@@ -58,15 +58,15 @@ pub(crate) enum HandshakeError {
 }
 
 impl HandshakeError {
-    fn of(failure: TlsAcceptError) -> HandshakeError {
+    fn from_accept_error(failure: TlsAcceptError) -> HandshakeError {
         match failure {
-            TlsAcceptError::Handshake(error) => HandshakeError::failed(error),
+            TlsAcceptError::Handshake(error) => HandshakeError::from_handshake_io_error(error),
             TlsAcceptError::Plain => HandshakeError::PlaintextHttp,
             TlsAcceptError::Io(error) => HandshakeError::Io(error),
         }
     }
 
-    fn failed(error: io::Error) -> HandshakeError {
+    fn from_handshake_io_error(error: io::Error) -> HandshakeError {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
         if let Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(other)))) = inner
             && let Some(not_allowed) = other.downcast_ref::<NameNotAllowed>()
@@ -124,7 +124,7 @@ impl Tls {
 
     /// The current configs, reloaded first if a check is due.
     async fn configs(self: &Arc<Self>) -> Arc<Configs> {
-        if self.configs.is_due() {
+        if self.configs.is_check_due() {
             let tls = Arc::clone(self);
             // A cancelled task means that the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
@@ -163,11 +163,13 @@ impl Tls {
         self: &Arc<Self>,
         socket: TcpStream,
     ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, HandshakeError> {
-        let socket = await_hello(socket).await.map_err(HandshakeError::of)?;
+        let socket = await_hello(socket).await.map_err(HandshakeError::from_accept_error)?;
         // The semaphore is never closed.
         let _permit = self.handshake_slots.acquire().await.ok();
         let config = Arc::clone(&self.configs().await.server);
-        accept_tls(socket, config).await.map_err(HandshakeError::of)
+        accept_tls(socket, config)
+            .await
+            .map_err(HandshakeError::from_accept_error)
     }
 
     /// Accepts a peer connection and checks its source address against its certificate.
@@ -203,7 +205,7 @@ impl Tls {
         let connector = TlsConnector::from(config.ok_or(HandshakeError::NoPeerCa)?);
         match timeout(HANDSHAKE_TIMEOUT, connector.connect(name, socket)).await {
             Ok(Ok(stream)) => Ok(TlsStream::Client(stream)),
-            Ok(Err(error)) => Err(HandshakeError::failed(error)),
+            Ok(Err(error)) => Err(HandshakeError::from_handshake_io_error(error)),
             Err(_) => Err(HandshakeError::Timeout),
         }
     }
@@ -221,7 +223,7 @@ impl Tls {
                 };
             }
             logged.count = logged.count.saturating_add(1);
-            logged.count <= MAX_LOGGED
+            logged.count <= MAX_WARNINGS_PER_INTERVAL
         };
         if should_warn {
             tracing::warn!(?port, client, error, "a TLS connection was refused");

@@ -79,7 +79,7 @@ impl ClientTls {
         let plain = host.trim_start_matches('[').trim_end_matches(']');
         let name =
             ServerName::try_from(plain.to_owned()).map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
-        if self.config.is_due() {
+        if self.config.is_check_due() {
             let tls = Arc::clone(self);
             // A cancelled task means that the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
@@ -97,17 +97,19 @@ fn config(settings: &ClientTlsSettings) -> Result<Option<Arc<ClientConfig>>, Tls
     let provider = Arc::new(berth_tls::provider());
     let trusted_cas = match &settings.ca {
         Some(NamedFile { flag, path }) => {
-            let pem = Pem::read(path).map_err(|error| error.named(flag))?;
-            let certificates = pem.certificates().map_err(|error| error.named(flag))?;
+            let pem = Pem::read(path).map_err(|error| error.with_option_name(flag))?;
+            let certificates = pem.certificates().map_err(|error| error.with_option_name(flag))?;
             let trusted = TrustedCas::new(certificates, Arc::clone(&provider));
-            trusted.map_err(|source| pem.unusable(source).named(flag))?
+            trusted.map_err(|source| pem.invalid_contents_error(source).with_option_name(flag))?
         }
         None => {
             let Some(path) = system_ca_bundle() else {
                 return Ok(None);
             };
-            let pem = Pem::read(&path).map_err(|error| error.named(CA_BUNDLE_ENV))?;
-            let certificates = pem.certificates().map_err(|error| error.named(CA_BUNDLE_ENV))?;
+            let pem = Pem::read(&path).map_err(|error| error.with_option_name(CA_BUNDLE_ENV))?;
+            let certificates = pem
+                .certificates()
+                .map_err(|error| error.with_option_name(CA_BUNDLE_ENV))?;
             TrustedCas::from_parsable(certificates, Arc::clone(&provider))
         }
     };

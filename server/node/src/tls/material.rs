@@ -43,11 +43,11 @@ pub(super) fn identity(
     (key_flag, key): (&'static str, &Path),
     provider: &CryptoProvider,
 ) -> Result<TlsIdentity, TlsError> {
-    let cert = Pem::read(cert).map_err(|error| error.named(cert_flag))?;
-    let key = Pem::read(key).map_err(|error| error.named(key_flag))?;
+    let cert = Pem::read(cert).map_err(|error| error.with_option_name(cert_flag))?;
+    let key = Pem::read(key).map_err(|error| error.with_option_name(key_flag))?;
     let identity = TlsIdentity::new(&cert, &key, provider).map_err(|wrong| match wrong {
-        TlsIdentityError::Cert(error) => error.named(cert_flag),
-        TlsIdentityError::Key(error) => error.named(key_flag),
+        TlsIdentityError::Cert(error) => error.with_option_name(cert_flag),
+        TlsIdentityError::Key(error) => error.with_option_name(key_flag),
     })?;
     Ok(identity)
 }
@@ -59,17 +59,21 @@ fn load_trusted_cas(
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<TrustedCas>, TlsError> {
     let flag = port.flag(Setting::TrustedCa);
-    let with_flag = |error: FileError| error.named(flag);
+    let with_flag = |error: FileError| error.with_option_name(flag);
     let pem = Pem::read(path).map_err(with_flag)?;
     let certificates = pem.certificates().map_err(with_flag)?;
     let trusted = TrustedCas::new(certificates, Arc::clone(provider));
-    let trusted = trusted.map_err(|source| pem.unusable(source)).map_err(with_flag)?;
+    let trusted = trusted
+        .map_err(|source| pem.invalid_contents_error(source))
+        .map_err(with_flag)?;
     let Some(path) = crl else {
         return Ok(Arc::new(trusted));
     };
-    let with_flag = |error: FileError| error.named(port.flag(Setting::Crl));
+    let with_flag = |error: FileError| error.with_option_name(port.flag(Setting::Crl));
     let pem = Pem::read(path).map_err(with_flag)?;
-    let trusted = trusted.with_crls(pem.revoked().map_err(with_flag)?);
-    let trusted = trusted.map_err(|source| pem.unusable(source)).map_err(with_flag)?;
+    let trusted = trusted.with_crls(pem.revocation_lists().map_err(with_flag)?);
+    let trusted = trusted
+        .map_err(|source| pem.invalid_contents_error(source))
+        .map_err(with_flag)?;
     Ok(Arc::new(trusted))
 }

@@ -10,7 +10,7 @@ const MIN_VERSION_FLAG: &str = "--tls-min-version";
 const MAX_VERSION_FLAG: &str = "--tls-max-version";
 
 /// Maximum names in `--cipher-suites`, several times the number of known suites.
-const MAX_NAMES: usize = 128;
+const MAX_SUITE_NAMES: usize = 128;
 
 /// Insecure suites that etcd accepts: no forward secrecy, or RC4, 3DES or CBC. They are ignored, so a list
 /// that also has supported suites still works.
@@ -55,8 +55,8 @@ impl TlsProtocol {
     /// A suite or version is unknown, or no listed suite is usable. The error names the flag.
     pub fn new(suites: &str, min: &str, max: &str) -> Result<TlsProtocol, TlsError> {
         let (min_is_13, max_is_12) = (
-            version(MIN_VERSION_FLAG, min)? == Some(ProtocolVersion::TLSv1_3),
-            version(MAX_VERSION_FLAG, max)? == Some(ProtocolVersion::TLSv1_2),
+            parse_tls_version(MIN_VERSION_FLAG, min)? == Some(ProtocolVersion::TLSv1_3),
+            parse_tls_version(MAX_VERSION_FLAG, max)? == Some(ProtocolVersion::TLSv1_2),
         );
         if min_is_13 && max_is_12 {
             return Err(TlsError::EmptyVersionRange {
@@ -71,8 +71,8 @@ impl TlsProtocol {
         };
         let names = suites.split(',').map(str::trim).filter(|name| !name.is_empty());
         for (count, name) in names.enumerate() {
-            if count == MAX_NAMES {
-                let limit = MAX_NAMES;
+            if count == MAX_SUITE_NAMES {
+                let limit = MAX_SUITE_NAMES;
                 return Err(TlsError::TooManySuites {
                     flag: SUITES_FLAG,
                     limit,
@@ -158,7 +158,7 @@ impl TlsProtocol {
     }
 }
 
-fn version(flag: &'static str, text: &str) -> Result<Option<ProtocolVersion>, TlsError> {
+fn parse_tls_version(flag: &'static str, text: &str) -> Result<Option<ProtocolVersion>, TlsError> {
     match text {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(ProtocolVersion::TLSv1_2)),
@@ -175,14 +175,14 @@ fn find_suite(name: &str) -> Option<CipherSuite> {
     let suites = berth_tls::provider().cipher_suites;
     let mut all = suites.iter().map(SupportedCipherSuite::suite);
     all.find(|suite| {
-        let own = iana(*suite);
+        let own = iana_name(*suite);
         // Go originally named the two ChaCha20 suites without the `_SHA256` suffix.
         own == name || own.ends_with("_CHACHA20_POLY1305_SHA256") && own.strip_suffix("_SHA256") == Some(name)
     })
 }
 
 /// The IANA name of a suite. rustls prefixes TLS 1.3 suites with `TLS13_` instead.
-fn iana(suite: CipherSuite) -> String {
+fn iana_name(suite: CipherSuite) -> String {
     let own = suite.as_str().unwrap_or_default();
     match own.strip_prefix("TLS13_") {
         Some(rest) => format!("TLS_{rest}"),
@@ -192,7 +192,7 @@ fn iana(suite: CipherSuite) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{TlsProtocol, iana};
+    use super::{TlsProtocol, iana_name};
     use rustls::SignatureAlgorithm;
 
     /// Describes the enabled versions and suites, or returns the error message.
@@ -205,7 +205,7 @@ mod tests {
                 let versions: Vec<String> = versions.iter().map(|version| format!("{version:?}")).collect();
                 let mut text = versions.join(" ");
                 if count <= 2 {
-                    let names: Vec<String> = used.iter().map(|suite| iana(suite.suite())).collect();
+                    let names: Vec<String> = used.iter().map(|suite| iana_name(suite.suite())).collect();
                     text += &format!(" {}", names.join(" "));
                 } else {
                     text += &format!(" {count}");

@@ -25,7 +25,7 @@ pub(crate) struct NameNotAllowed {
 }
 
 impl AllowedNames {
-    fn of(settings: &TlsSettings) -> AllowedNames {
+    fn from_settings(settings: &TlsSettings) -> AllowedNames {
         AllowedNames {
             common_names: settings.allowed_cn.clone(),
             hosts: settings.allowed_hostname.clone(),
@@ -60,7 +60,7 @@ pub(crate) fn client_verifier(settings: &TlsSettings, material: &Material) -> Op
     let trusted_cas = material.trusted_cas.as_ref().filter(|_| settings.require_client_cert)?;
     Some(Arc::new(ClientVerifier {
         inner: CaClientVerifier::new(Arc::clone(trusted_cas)),
-        allowed: AllowedNames::of(settings),
+        allowed: AllowedNames::from_settings(settings),
     }))
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn server_verifier(
         None => None,
         Some(trusted_cas) => Some(Arc::new(ServerVerifier {
             inner: CaServerVerifier::new(Arc::clone(trusted_cas)),
-            allowed: AllowedNames::of(settings),
+            allowed: AllowedNames::from_settings(settings),
         })),
     }
 }

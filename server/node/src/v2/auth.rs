@@ -9,7 +9,9 @@ mod documents;
 #[cfg(test)]
 mod tests;
 
-use crate::api::auth::{Principal, RequestCredentials, WatchGuard, by_certificate, is_host, principal, unauthorized};
+use crate::api::auth::{
+    Principal, RequestCredentials, WatchGuard, authenticate_by_certificate, is_host, principal, unauthorized,
+};
 use crate::api::error::KeysError;
 use crate::api::{App, hosts_key};
 use crate::v2::keys_parse::KeysRequest;
@@ -40,7 +42,7 @@ pub(crate) async fn authorize(
 }
 
 /// Authenticates before a large body is read, so that the upload gets the right memory allowance.
-pub(crate) async fn classify(app: &App, credentials: RequestCredentials<'_>) {
+pub(crate) async fn authenticate_before_upload(app: &App, credentials: RequestCredentials<'_>) {
     if !is_host(app, credentials) {
         // Invalid credentials are rejected after the body is read.
         drop(principal(app, credentials).await);
@@ -65,7 +67,7 @@ pub(crate) fn authorize_without_password(
     let published = app.handle.shared.published.load();
     let auth = published.view.auth();
     let principal = if auth.is_enabled() {
-        by_certificate(auth, cert_name)
+        authenticate_by_certificate(auth, cert_name)
     } else {
         Principal::Guest
     };

@@ -29,7 +29,7 @@ const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 /// Listings up to this many nodes are rendered inline, in under a millisecond. Larger ones run on the blocking pool.
 const MAX_INLINE_LISTING_NODES: usize = 256;
 
-const ALLOW: &str = "HEAD,GET,PUT,POST,DELETE";
+const ALLOWED_METHODS: &str = "HEAD,GET,PUT,POST,DELETE";
 
 /// Handles a keys request. `key` is the decoded path after `/v2/keys`.
 pub(crate) async fn respond(
@@ -41,7 +41,7 @@ pub(crate) async fn respond(
     let (parts, incoming) = request.into_parts();
     match parts.method {
         Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => {}
-        _ => return error::method_not_allowed(ALLOW),
+        _ => return error::method_not_allowed(ALLOWED_METHODS),
     }
     match try_respond(app, state, key, parts, incoming).await {
         Ok(success) => success.into_api_response(app),
@@ -75,7 +75,7 @@ async fn try_respond(
         (form, reserved) = (Some(body), Some(upload));
     } else if !incoming.is_end_stream() {
         state.set_reading_body();
-        body::ignore(incoming, parts.headers.contains_key(header::EXPECT)).await;
+        body::drain_unused(incoming, parts.headers.contains_key(header::EXPECT)).await;
         state.set_processing();
     }
     let query = parts.uri.query().unwrap_or_default().as_bytes();
@@ -96,7 +96,7 @@ pub(crate) async fn read_body(
     incoming: Incoming,
 ) -> Result<(Bytes, Upload), KeysError> {
     if body::may_be_large(&incoming) {
-        auth::classify(app, RequestCredentials::new(&parts.headers, &parts.extensions)).await;
+        auth::authenticate_before_upload(app, RequestCredentials::new(&parts.headers, &parts.extensions)).await;
     }
     let expects_continue = parts.headers.contains_key(header::EXPECT);
     body::read(incoming, expects_continue, body::MAX_FORM_BYTES, &state.account)
@@ -187,14 +187,14 @@ async fn read(
         };
         let rendered = match short {
             Some(rendered) => rendered,
-            None => Box::pin(long_listing(app, memory, key.clone(), recursive)).await?,
+            None => Box::pin(render_large_listing(app, memory, key.clone(), recursive)).await?,
         };
         let bytes = match rendered {
             Err(error) => return Ok(Err(error)),
-            Ok(Rendered::Done(success)) => return Ok(Ok(success)),
-            Ok(Rendered::TooLarge) => return Err(KeysError::ResponseTooLarge),
+            Ok(RenderOutcome::Done(success)) => return Ok(Ok(success)),
+            Ok(RenderOutcome::TooLarge) => return Err(KeysError::ResponseTooLarge),
             // Add headroom, since the node may grow during the wait.
-            Ok(Rendered::NeedsMemory(bytes)) => bytes + bytes / 8,
+            Ok(RenderOutcome::NeedsMemory(bytes)) => bytes + bytes / 8,
         };
         memory = ResponseMemory {
             account: Arc::clone(account),
@@ -209,27 +209,27 @@ struct ResponseMemory {
     reserved: Option<(usize, Reservation)>,
 }
 
-enum Rendered {
+enum RenderOutcome {
     Done(Success),
     NeedsMemory(usize),
     TooLarge,
 }
 
 impl ResponseMemory {
-    fn render(&mut self, handle: &Handle, published: &Published, node: &NodeView) -> Rendered {
+    fn render(&mut self, handle: &Handle, published: &Published, node: &NodeView) -> RenderOutcome {
         let bytes = keys_render::get_response_len(node);
         if bytes > handle.shared.budget.shares.max_response && self.account.class() != ConnectionClass::Host {
-            return Rendered::TooLarge;
+            return RenderOutcome::TooLarge;
         }
         let reserved = self
             .reserved
             .take()
             .and_then(|(capacity, reservation)| (capacity >= bytes).then_some(reservation));
         let Some(reservation) = reserved.or_else(|| self.account.try_reserve(bytes)) else {
-            return Rendered::NeedsMemory(bytes);
+            return RenderOutcome::NeedsMemory(bytes);
         };
         let now = published.times.cluster_now(&published.view, handle.clock.now());
-        Rendered::Done(Success {
+        RenderOutcome::Done(Success {
             status: StatusCode::OK,
             index: published.view.index(),
             raft: (published.status.applied, published.status.term),
@@ -239,12 +239,12 @@ impl ResponseMemory {
 }
 
 /// Reads and renders a large listing on the blocking pool, from an immutable published view.
-async fn long_listing(
+async fn render_large_listing(
     app: &App,
     mut memory: ResponseMemory,
     key: Key,
     recursive: bool,
-) -> Result<Result<Rendered, StoreError>, KeysError> {
+) -> Result<Result<RenderOutcome, StoreError>, KeysError> {
     // The semaphore is never closed.
     let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();

@@ -29,7 +29,7 @@ pub(crate) enum KeysRequest {
 
 impl KeysRequest {
     /// Whether the request may wait on Raft or on events.
-    pub(crate) fn waits(&self) -> bool {
+    pub(crate) fn may_block(&self) -> bool {
         !matches!(self, KeysRequest::Get { quorum: false, .. })
     }
 }
@@ -80,16 +80,16 @@ struct Parameters<'a> {
 
 impl<'a> Parameters<'a> {
     fn check(method: &Method, form: Form<'a>) -> Result<Parameters<'a>, StoreError> {
-        let prev_index = number(form.prev_index.as_deref(), code::INDEX_NOT_A_NUMBER, "prevIndex")?;
-        let wait_index = number(form.wait_index.as_deref(), code::INDEX_NOT_A_NUMBER, "waitIndex")?;
-        let recursive = quoted_bool(form.recursive.as_deref(), "recursive")?;
-        quoted_bool(form.sorted.as_deref(), "sorted")?;
-        let wait = quoted_bool(form.wait.as_deref(), "wait")?;
-        let dir = quoted_bool(form.dir.as_deref(), "dir")?;
-        let quorum = quoted_bool(form.quorum.as_deref(), "quorum")?;
-        let stream = quoted_bool(form.stream.as_deref(), "stream")?;
+        let prev_index = parse_u64(form.prev_index.as_deref(), code::INDEX_NOT_A_NUMBER, "prevIndex")?;
+        let wait_index = parse_u64(form.wait_index.as_deref(), code::INDEX_NOT_A_NUMBER, "waitIndex")?;
+        let recursive = parse_bool_parameter(form.recursive.as_deref(), "recursive")?;
+        parse_bool_parameter(form.sorted.as_deref(), "sorted")?;
+        let wait = parse_bool_parameter(form.wait.as_deref(), "wait")?;
+        let dir = parse_bool_parameter(form.dir.as_deref(), "dir")?;
+        let quorum = parse_bool_parameter(form.quorum.as_deref(), "quorum")?;
+        let stream = parse_bool_parameter(form.stream.as_deref(), "stream")?;
         let progress = form.progress.as_deref().filter(|_| wait);
-        let progress = number(progress, code::INVALID_FIELD, "progress")?.and_then(NonZeroU64::new);
+        let progress = parse_u64(progress, code::INVALID_FIELD, "progress")?.and_then(NonZeroU64::new);
         if wait && *method != Method::GET {
             return Err(request_error(
                 code::INVALID_FIELD,
@@ -102,9 +102,9 @@ impl<'a> Parameters<'a> {
                 "\"prevValue\" cannot be empty",
             ));
         }
-        let brief = quoted_bool(form.no_value_on_success.as_deref(), "noValueOnSuccess")?;
+        let brief = parse_bool_parameter(form.no_value_on_success.as_deref(), "noValueOnSuccess")?;
         let ttl = form.ttl.as_deref().filter(|ttl| !ttl.is_empty());
-        let ttl = number(ttl, code::TTL_NOT_A_NUMBER, "ttl")?;
+        let ttl = parse_u64(ttl, code::TTL_NOT_A_NUMBER, "ttl")?;
         // Reject huge TTLs, which in etcd overflow into the past.
         if ttl.is_some_and(|ttl| ttl > MAX_TTL_SECONDS) {
             return Err(request_error(code::TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
@@ -112,10 +112,10 @@ impl<'a> Parameters<'a> {
         let prev_exist = form
             .prev_exist
             .as_deref()
-            .map(|raw| boolean(raw, || "invalid value for prevExist".to_owned()))
+            .map(|raw| parse_bool(raw, || "invalid value for prevExist".to_owned()))
             .transpose()?;
         let refresh = match form.refresh.as_deref() {
-            Some(raw) => boolean(raw, || "invalid value for refresh".to_owned())?,
+            Some(raw) => parse_bool(raw, || "invalid value for refresh".to_owned())?,
             None => false,
         };
         let value = form.value.unwrap_or_default();
@@ -154,7 +154,7 @@ impl<'a> Parameters<'a> {
         match *method {
             Method::PUT => {
                 let (prev_exist, condition) = (self.prev_exist, self.condition.clone());
-                let kind = put(self.into_put(key), prev_exist, condition);
+                let kind = put_operation(self.into_put(key), prev_exist, condition);
                 KeysRequest::Write { kind, brief }
             }
             Method::POST => KeysRequest::Write {
@@ -162,7 +162,7 @@ impl<'a> Parameters<'a> {
                 brief,
             },
             Method::DELETE => KeysRequest::Write {
-                kind: delete(key, self.dir, recursive, self.condition),
+                kind: delete_operation(key, self.dir, recursive, self.condition),
                 brief,
             },
             _ if self.wait && !self.quorum => KeysRequest::Watch {
@@ -193,7 +193,7 @@ impl<'a> Parameters<'a> {
 }
 
 /// Selects the write operation for a PUT from its conditions.
-pub(crate) fn put(put: Put, prev_exist: Option<bool>, condition: Condition) -> Kind {
+pub(crate) fn put_operation(put: Put, prev_exist: Option<bool>, condition: Condition) -> Kind {
     let conditional = condition != Condition::default();
     match prev_exist {
         Some(false) => Kind::Create(put),
@@ -204,7 +204,7 @@ pub(crate) fn put(put: Put, prev_exist: Option<bool>, condition: Condition) -> K
 }
 
 /// Selects the delete operation from its conditions.
-pub(crate) fn delete(key: Key, dir: bool, recursive: bool, condition: Condition) -> Kind {
+pub(crate) fn delete_operation(key: Key, dir: bool, recursive: bool, condition: Condition) -> Kind {
     if condition == Condition::default() {
         Kind::Delete { key, dir, recursive }
     } else {
@@ -213,7 +213,7 @@ pub(crate) fn delete(key: Key, dir: bool, recursive: bool, condition: Condition)
 }
 
 /// Parses a `u64` from decimal digits only.
-fn number(text: Option<&[u8]>, code: u16, name: &str) -> Result<Option<u64>, StoreError> {
+fn parse_u64(text: Option<&[u8]>, code: u16, name: &str) -> Result<Option<u64>, StoreError> {
     let Some(text) = text else { return Ok(None) };
     let digits = Some(text).filter(|text| !text.is_empty() && text.iter().all(u8::is_ascii_digit));
     digits
@@ -222,15 +222,15 @@ fn number(text: Option<&[u8]>, code: u16, name: &str) -> Result<Option<u64>, Sto
         .ok_or_else(|| request_error(code, format_args!("invalid value for \"{name}\"")))
 }
 
-fn quoted_bool(raw: Option<&[u8]>, name: &str) -> Result<bool, StoreError> {
+fn parse_bool_parameter(raw: Option<&[u8]>, name: &str) -> Result<bool, StoreError> {
     match raw {
-        Some(raw) => boolean(raw, || format!("invalid value for \"{name}\"")),
+        Some(raw) => parse_bool(raw, || format!("invalid value for \"{name}\"")),
         None => Ok(false),
     }
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`.
-fn boolean(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreError> {
+fn parse_bool(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreError> {
     match raw {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Ok(true),
         b"0" | b"f" | b"F" | b"FALSE" | b"false" | b"False" => Ok(false),

@@ -3,9 +3,9 @@
 
 use crate::api::App;
 use crate::api::auth::RequestCredentials;
-use crate::api::error::{LockError, allow};
+use crate::api::error::{LockError, require_method};
 use crate::v2::lock::queue::{EntrySelector, Queue};
-use crate::v2::lock::{Parameters, acquire, authorize, name_of, parameter_error, text};
+use crate::v2::lock::{Parameters, acquire, authorize, lock_name_from_uri, parameter_error, text_response};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::Method;
@@ -18,8 +18,8 @@ const NAME_REQUIRED: u16 = 206;
 
 /// PUT waits until `name` is the leader, GET returns the leader's name, and DELETE resigns.
 pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
-    allow(request.method(), "GET,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;
+    require_method(request.method(), "GET,PUT,DELETE")?;
+    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
@@ -33,8 +33,10 @@ pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Res
         Method::DELETE => {
             let entry = queue.find(EntrySelector::Value(name("Delete")?)).await?;
             queue.release(entry).await?;
-            Ok(text(String::new()))
+            Ok(text_response(String::new()))
         }
-        _ => Ok(text(queue.holder().await?.map_or(String::new(), |entry| entry.value()))),
+        _ => Ok(text_response(
+            queue.holder().await?.map_or(String::new(), |entry| entry.value()),
+        )),
     }
 }

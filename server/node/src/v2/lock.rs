@@ -4,7 +4,7 @@ pub(crate) mod queue;
 
 use crate::api::App;
 use crate::api::auth::RequestCredentials;
-use crate::api::error::{LockError, allow};
+use crate::api::error::{LockError, require_method};
 use crate::http::{form, path};
 use crate::v2::auth;
 use axum::extract::{Request, State};
@@ -29,14 +29,14 @@ const MAX_TIMEOUT_SECS: u64 = 365 * 24 * 3_600;
 /// Error code: `timeout` is not a number.
 const TIMEOUT_NOT_A_NUMBER: u16 = 205;
 /// Error code: neither `index` nor `value` is given.
-const INDEX_OR_VALUE: u16 = 207;
+const INDEX_OR_VALUE_REQUIRED: u16 = 207;
 /// Error code: both `index` and `value` are given.
-const INDEX_AND_VALUE: u16 = 208;
+const INDEX_AND_VALUE_CONFLICT: u16 = 208;
 
 /// POST acquires the lock, PUT renews it, DELETE releases it, and GET returns the holder.
 pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
-    allow(request.method(), "GET,POST,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &name_of(request.uri(), PREFIX)?)?;
+    require_method(request.method(), "GET,POST,PUT,DELETE")?;
+    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
@@ -49,14 +49,14 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
                 Some(index) => EntrySelector::Index(index.to_vec()),
                 None => parse_selector(&params, "Renew")?,
             };
-            let ttl = ttl(&params, "Renew")?;
+            let ttl = parse_ttl(&params, "Renew")?;
             queue.renew(&queue.find(selector).await?, ttl).await?;
-            Ok(text(String::new()))
+            Ok(text_response(String::new()))
         }
         Method::DELETE => {
             let selector = parse_selector(&params, "Release")?;
             queue.release(queue.find(selector).await?).await?;
-            Ok(text(String::new()))
+            Ok(text_response(String::new()))
         }
         _ => {
             let render: fn(QueueEntry) -> String = match params.get("field") {
@@ -64,7 +64,7 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
                 Some(b"index") => |entry| entry.index().to_string(),
                 Some(_) => return Err(parameter_error(code::INVALID_FIELD, "Get")),
             };
-            Ok(text(queue.holder().await?.map_or(String::new(), render)))
+            Ok(text_response(queue.holder().await?.map_or(String::new(), render)))
         }
     }
 }
@@ -85,20 +85,20 @@ pub(crate) async fn acquire(queue: &Queue<'_>, params: &Parameters, value: Value
     let timeout = match params.get("timeout") {
         None | Some(b"") => None,
         Some(raw) => {
-            let seconds = number(raw).ok_or_else(|| parameter_error(TIMEOUT_NOT_A_NUMBER, "Acquire"))?;
+            let seconds = parse_u64(raw).ok_or_else(|| parameter_error(TIMEOUT_NOT_A_NUMBER, "Acquire"))?;
             Some(Duration::from_secs(seconds.min(MAX_TIMEOUT_SECS)))
         }
     };
-    let ttl = ttl(params, "Acquire")?;
+    let ttl = parse_ttl(params, "Acquire")?;
     let index = queue.acquire(LockRequest { value, ttl, timeout }).await?;
-    Ok(text(index.to_string()))
+    Ok(text_response(index.to_string()))
 }
 
 /// Parses the TTL in seconds; 0 means no expiry.
-fn ttl(params: &Parameters, cause: &str) -> Result<u64, LockError> {
+fn parse_ttl(params: &Parameters, cause: &str) -> Result<u64, LockError> {
     params
         .get("ttl")
-        .and_then(number)
+        .and_then(parse_u64)
         .ok_or_else(|| parameter_error(code::TTL_NOT_A_NUMBER, cause))
 }
 
@@ -107,12 +107,12 @@ fn parse_selector(params: &Parameters, cause: &str) -> Result<EntrySelector, Loc
     match (given("index"), given("value")) {
         (Some(index), None) => Ok(EntrySelector::Index(index.to_vec())),
         (None, Some(value)) => Ok(EntrySelector::Value(value.into())),
-        (None, None) => Err(parameter_error(INDEX_OR_VALUE, cause)),
-        (Some(_), Some(_)) => Err(parameter_error(INDEX_AND_VALUE, cause)),
+        (None, None) => Err(parameter_error(INDEX_OR_VALUE_REQUIRED, cause)),
+        (Some(_), Some(_)) => Err(parameter_error(INDEX_AND_VALUE_CONFLICT, cause)),
     }
 }
 
-fn number(raw: &[u8]) -> Option<u64> {
+fn parse_u64(raw: &[u8]) -> Option<u64> {
     let digits = Some(raw).filter(|raw| !raw.is_empty() && raw.iter().all(u8::is_ascii_digit));
     str::from_utf8(digits?).ok()?.parse().ok()
 }
@@ -123,13 +123,13 @@ pub(crate) fn parameter_error(code: u16, cause: &str) -> LockError {
 }
 
 /// A plain-text response.
-pub(crate) fn text(text: String) -> Response {
+pub(crate) fn text_response(text: String) -> Response {
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     ([(header::CONTENT_TYPE, plain)], text).into_response()
 }
 
 /// The lock name: the decoded path after `prefix`, which may contain slashes.
-pub(crate) fn name_of(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, LockError> {
+pub(crate) fn lock_name_from_uri(uri: &Uri, prefix: &[u8]) -> Result<Vec<u8>, LockError> {
     let path::ParsedPath::Clean(path) = path::parse(uri.path()) else {
         return Err(LockError::NoRoute);
     };

@@ -5,7 +5,7 @@ mod syntax;
 
 pub(crate) use request::require_json;
 
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::handle::Handle;
 use crate::membership::{ChangeOutcome, MembershipChange};
@@ -16,7 +16,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use serde::Serialize;
 use std::sync::Arc;
 
-const ALLOW: &str = "GET,POST,DELETE,PUT";
+const ALLOWED_METHODS: &str = "GET,POST,DELETE,PUT";
 
 /// Path segment that selects the leader instead of a member ID.
 const LEADER: &str = "leader";
@@ -36,7 +36,7 @@ impl App {
     }
 
     /// A JSON response with the cluster ID header and a trailing newline.
-    fn document(&self, status: StatusCode, document: &impl Serialize) -> Response {
+    fn json_response(&self, status: StatusCode, document: &impl Serialize) -> Response {
         let body = serde_json::to_string(document).unwrap_or_default() + "\n";
         let json = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         (status, [json, (X_ETCD_CLUSTER_ID, self.cluster_id.clone())], body).into_response()
@@ -79,11 +79,13 @@ impl App {
             peer_urls,
             client_urls: Vec::new(),
         };
-        Ok(self.document(StatusCode::CREATED, &member))
+        Ok(self.json_response(StatusCode::CREATED, &member))
     }
 
     async fn remove(&self, text: &str) -> Result<Response, RouteError> {
-        let change = MembershipChange::Remove { id: id(text)? };
+        let change = MembershipChange::Remove {
+            id: parse_member_id(text)?,
+        };
         let outcome = self.handle.change(change).await;
         if outcome == ChangeOutcome::Gone {
             return Err(RouteError::MemberRemoved(text.to_owned()));
@@ -92,7 +94,7 @@ impl App {
     }
 
     async fn update(&self, text: &str, request: Request) -> Result<Response, RouteError> {
-        let id = id(text)?;
+        let id = parse_member_id(text)?;
         let peer_urls = request::peer_urls(request).await?;
         check_outcome(self.handle.change(MembershipChange::Move { id, peer_urls }).await, text)
             .map(|()| self.no_content())
@@ -100,7 +102,7 @@ impl App {
 
     async fn transfer_leadership(&self, request: Request) -> Result<Response, RouteError> {
         let text = request::next_leader(request).await?;
-        let id = text.as_deref().map(id).transpose()?;
+        let id = text.as_deref().map(parse_member_id).transpose()?;
         let outcome = self.handle.change(MembershipChange::Lead { id }).await;
         if let ChangeOutcome::Unsafe(reason) = outcome {
             return Err(RouteError::Conflict(reason));
@@ -110,7 +112,7 @@ impl App {
 }
 
 /// Parses a hexadecimal member ID.
-fn id(text: &str) -> Result<u64, RouteError> {
+fn parse_member_id(text: &str) -> Result<u64, RouteError> {
     let digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u64::from_str_radix(text, 16).ok().filter(|_| digits);
     id.ok_or_else(|| RouteError::NoMember(text.to_owned()))
@@ -136,11 +138,11 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
 /// Lists members (GET) or adds one (POST).
 pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Response {
     let response = match *request.method() {
-        Method::GET => Ok(app.document(StatusCode::OK, &MembersBody { members: app.members() })),
+        Method::GET => Ok(app.json_response(StatusCode::OK, &MembersBody { members: app.members() })),
         Method::POST => app.add(request).await,
         // DELETE and PUT require a member ID.
         Method::DELETE | Method::PUT => Err(RouteError::Method("")),
-        _ => Err(RouteError::Method(ALLOW)),
+        _ => Err(RouteError::Method(ALLOWED_METHODS)),
     };
     response.unwrap_or_else(|error| app.error_response(error))
 }
@@ -150,7 +152,7 @@ pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Re
 pub(crate) async fn member(State(app): State<Arc<App>>, Path(rest): Path<String>, request: Request) -> Response {
     let response = match (request.method(), rest.as_str()) {
         (&Method::GET, LEADER) => match app.leader() {
-            Some(leader) => Ok(app.document(StatusCode::OK, &leader)),
+            Some(leader) => Ok(app.json_response(StatusCode::OK, &leader)),
             None => Err(RouteError::DuringElection),
         },
         (&Method::GET, _) => Err(RouteError::NotFound),
@@ -158,14 +160,14 @@ pub(crate) async fn member(State(app): State<Arc<App>>, Path(rest): Path<String>
         (&Method::DELETE, id) => app.remove(id).await,
         (&Method::PUT, LEADER) => app.transfer_leadership(request).await,
         (&Method::PUT, id) => app.update(id, request).await,
-        _ => Err(RouteError::Method(ALLOW)),
+        _ => Err(RouteError::Method(ALLOWED_METHODS)),
     };
     response.unwrap_or_else(|error| app.error_response(error))
 }
 
 /// `/berth/members`: the member list plus leader and learner status, which etcd's v2 list lacks.
 pub(crate) async fn member_roles(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET,HEAD")?;
+    require_method(&method, "GET,HEAD")?;
     let leader = app.leader().map(|leader| leader.id);
     let membership = app.handle.cluster.membership();
     let learners: Vec<String> = membership.learners.iter().map(|id| format!("{id:x}")).collect();
@@ -177,12 +179,12 @@ pub(crate) async fn member_roles(State(app): State<Arc<App>>, method: Method) ->
     let body = StandingsBody {
         members: members.collect(),
     };
-    Ok(app.document(StatusCode::OK, &body))
+    Ok(app.json_response(StatusCode::OK, &body))
 }
 
 /// The client URLs as text, sorted.
 pub(crate) async fn machines(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET,HEAD")?;
+    require_method(&method, "GET,HEAD")?;
     let members = app.handle.cluster.members_for_clients().into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();
     urls.sort();

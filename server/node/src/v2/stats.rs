@@ -1,6 +1,6 @@
 //! `/v2/stats`.
 
-use crate::api::error::{RouteError, allow};
+use crate::api::error::{RouteError, require_method};
 use crate::api::{App, role_name};
 use crate::metrics::Metrics;
 use crate::peers::PeerStats;
@@ -37,13 +37,13 @@ struct LeaderInfo {
 
 /// `/v2/stats/self`: this member's state and its view of the leader's uptime.
 pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let status = app.handle.published().status;
     let cluster = &app.handle.cluster;
     let leader_changed_at = Duration::from_millis(cluster.leader_changed_at());
     let timestamp = |timestamp: time::OffsetDateTime| timestamp.format(&Rfc3339).unwrap_or_default();
-    let (sent, received) = cluster.appends();
-    Ok(document(&SelfStats {
+    let (sent, received) = cluster.append_counts();
+    Ok(json_response(&SelfStats {
         name: app.name.clone(),
         id: app.member_id.clone(),
         state: role_name(status.role),
@@ -88,7 +88,7 @@ struct Counts {
 }
 
 /// The minimum latency that etcd reports before the first sample.
-const UNMEASURED: f64 = 9_223_372_036_854_775_807.0;
+const UNMEASURED_MIN_LATENCY: f64 = 9_223_372_036_854_775_807.0;
 
 impl From<PeerStats> for Follower {
     fn from(stats: PeerStats) -> Follower {
@@ -97,7 +97,11 @@ impl From<PeerStats> for Follower {
                 current: stats.current,
                 average: stats.average,
                 standard_deviation: stats.deviation(),
-                minimum: if stats.samples == 0 { UNMEASURED } else { stats.minimum },
+                minimum: if stats.samples == 0 {
+                    UNMEASURED_MIN_LATENCY
+                } else {
+                    stats.minimum
+                },
                 maximum: stats.maximum,
             },
             counts: Counts {
@@ -110,13 +114,13 @@ impl From<PeerStats> for Follower {
 
 /// `/v2/stats/leader`: round-trip latency and append counts per follower.
 pub(crate) async fn leader(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     if app.handle.published().status.role != Role::Leader {
         return Err(RouteError::NotLeader);
     }
     let links = app.handle.cluster.links();
     let followers = links.iter();
-    Ok(document(&LeaderStats {
+    Ok(json_response(&LeaderStats {
         leader: app.member_id.clone(),
         followers: followers
             .map(|(id, link)| (format!("{id:x}"), link.stats().into()))
@@ -147,10 +151,10 @@ struct StoreStats {
 
 /// `/v2/stats/store`: the store's write counters, plus this member's read and watch counters.
 pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
-    allow(&method, "GET")?;
+    require_method(&method, "GET")?;
     let stats = app.handle.published().view.stats();
     let metrics = &app.handle.shared.metrics;
-    Ok(document(&StoreStats {
+    Ok(json_response(&StoreStats {
         gets_success: Metrics::get(&metrics.gets),
         gets_fail: Metrics::get(&metrics.failed_gets),
         sets_success: stats.sets.success,
@@ -170,7 +174,7 @@ pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result
     }))
 }
 
-fn document(document: &impl Serialize) -> Response {
+fn json_response(document: &impl Serialize) -> Response {
     let json = HeaderValue::from_static("application/json");
     let body = serde_json::to_string(document).unwrap_or_default();
     ([(header::CONTENT_TYPE, json)], body).into_response()
@@ -186,7 +190,7 @@ fn go_duration(duration: Duration) -> String {
             1_000..1_000_000 => (1_000, "µs"),
             _ => (1_000_000, "ms"),
         };
-        return decimal(nanos, unit) + name;
+        return format_decimal(nanos, unit) + name;
     }
     let seconds = duration.as_secs();
     let mut text = String::new();
@@ -198,11 +202,11 @@ fn go_duration(duration: Duration) -> String {
         let _ = write!(text, "{}m", seconds / 60 % 60);
     }
     let rest = nanos - u128::from(seconds / 60 * 60) * 1_000_000_000;
-    text + &decimal(rest, 1_000_000_000) + "s"
+    text + &format_decimal(rest, 1_000_000_000) + "s"
 }
 
 /// Formats `number / unit` without trailing zeros. `unit` must be a power of ten.
-fn decimal(number: u128, unit: u128) -> String {
+fn format_decimal(number: u128, unit: u128) -> String {
     let (whole, part) = (number / unit, number % unit);
     if part == 0 {
         return whole.to_string();

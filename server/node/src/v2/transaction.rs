@@ -2,7 +2,7 @@
 
 use crate::api::auth::RequestCredentials;
 use crate::api::body::{self, Body};
-use crate::api::error::{KeysError, allow, request_error};
+use crate::api::error::{KeysError, request_error, require_method};
 use crate::api::{ApiResponse, App};
 use crate::budget::Permit;
 use crate::http::timeouts::ConnectionState;
@@ -17,17 +17,17 @@ use hyper::body::Incoming;
 use std::sync::Arc;
 
 /// Maximum conditions plus writes per transaction, since applying it blocks other requests.
-const MAX_PARTS: usize = 100;
+const MAX_CONDITIONS_AND_WRITES: usize = 100;
 
 pub(crate) const PATH: &[u8] = b"/berth/transaction";
 
 /// Handles a request to [`PATH`].
 pub(crate) async fn respond(app: &App, state: &Arc<ConnectionState>, request: Request<Incoming>) -> ApiResponse {
-    let acceptable = allow(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
+    let acceptable = require_method(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
     if let Err(error) = acceptable {
         let expects_continue = request.headers().contains_key(header::EXPECT);
         state.set_reading_body();
-        body::ignore(request.into_body(), expects_continue).await;
+        body::drain_unused(request.into_body(), expects_continue).await;
         state.set_processing();
         return error.into_response().map(Body::Routed);
     }
@@ -100,26 +100,29 @@ pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
     let wire::Transaction { conditions, writes } =
         serde_json::from_slice(document).map_err(|error| request_error(code::INVALID_FORM, error))?;
     let parts = conditions.len() + writes.len();
-    if parts > MAX_PARTS {
-        let cause = format!("{parts} conditions and writes are more than {MAX_PARTS}");
+    if parts > MAX_CONDITIONS_AND_WRITES {
+        let cause = format!("{parts} conditions and writes are more than {MAX_CONDITIONS_AND_WRITES}");
         return Err(request_error(code::INVALID_FORM, cause));
     }
     if writes.is_empty() {
         return Err(request_error(code::INVALID_FORM, "there is no write"));
     }
     Ok(Transaction {
-        conditions: conditions.into_iter().map(requirement).collect::<Result<_, _>>()?,
+        conditions: conditions
+            .into_iter()
+            .map(parse_requirement)
+            .collect::<Result<_, _>>()?,
         writes: writes
             .into_iter()
             .map(|write| match write {
-                Write::Set(write) => set(write),
-                Write::Delete(write) => delete(write),
+                Write::Set(write) => parse_set(write),
+                Write::Delete(write) => parse_delete(write),
             })
             .collect::<Result<_, _>>()?,
     })
 }
 
-fn requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
+fn parse_requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
     let invalid = |reason: &str| request_error(code::INVALID_FIELD, format_args!("{}: {reason}", requested.key));
     let compares = requested.prev_value.is_some() || requested.prev_index.is_some();
     match requested.prev_exist {
@@ -130,13 +133,13 @@ fn requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
         None | Some(_) => {}
     }
     Ok(Requirement {
-        key: key(&requested.key)?,
+        key: parse_key(&requested.key)?,
         exists: requested.prev_exist,
-        condition: condition(&requested.key, requested.prev_value.as_deref(), requested.prev_index)?,
+        condition: parse_condition(&requested.key, requested.prev_value.as_deref(), requested.prev_index)?,
     })
 }
 
-fn set(write: SetWrite) -> Result<Kind, StoreError> {
+fn parse_set(write: SetWrite) -> Result<Kind, StoreError> {
     let name = &write.key;
     let refuse = |code, reason: &str| Err(request_error(code, format_args!("{name}: {reason}")));
     if write.ttl.is_some() && write.lease.is_some() {
@@ -154,7 +157,7 @@ fn set(write: SetWrite) -> Result<Kind, StoreError> {
     if write.dir && !write.value.is_empty() {
         return refuse(code::INVALID_FIELD, "a directory has no value");
     }
-    let condition = condition(name, write.prev_value.as_deref(), write.prev_index)?;
+    let condition = parse_condition(name, write.prev_value.as_deref(), write.prev_index)?;
     if write.prev_exist == Some(false) && condition != Condition::default() {
         return refuse(
             code::INVALID_FIELD,
@@ -162,27 +165,27 @@ fn set(write: SetWrite) -> Result<Kind, StoreError> {
         );
     }
     let put = Put {
-        key: key(name)?,
+        key: parse_key(name)?,
         value: write.value.as_bytes().into(),
         dir: write.dir,
         ttl: write.ttl,
         refresh: write.refresh,
-        lease: write.lease.as_deref().map(key).transpose()?,
+        lease: write.lease.as_deref().map(parse_key).transpose()?,
     };
-    Ok(keys_parse::put(put, write.prev_exist, condition))
+    Ok(keys_parse::put_operation(put, write.prev_exist, condition))
 }
 
-fn delete(write: DeleteWrite) -> Result<Kind, StoreError> {
-    let condition = condition(&write.key, write.prev_value.as_deref(), write.prev_index)?;
+fn parse_delete(write: DeleteWrite) -> Result<Kind, StoreError> {
+    let condition = parse_condition(&write.key, write.prev_value.as_deref(), write.prev_index)?;
     if condition != Condition::default() && (write.dir || write.recursive) {
         let cause = format!("{}: only a file is compared before it is deleted", write.key);
         return Err(request_error(code::INVALID_FIELD, cause));
     }
-    let key = key(&write.key)?;
-    Ok(keys_parse::delete(key, write.dir, write.recursive, condition))
+    let key = parse_key(&write.key)?;
+    Ok(keys_parse::delete_operation(key, write.dir, write.recursive, condition))
 }
 
-fn condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condition, StoreError> {
+fn parse_condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condition, StoreError> {
     if value.is_some_and(str::is_empty) {
         let cause = format!("{key}: prevValue cannot be empty");
         return Err(request_error(code::PREV_VALUE_REQUIRED, cause));
@@ -197,7 +200,7 @@ fn condition(key: &str, value: Option<&str>, index: Option<u64>) -> Result<Condi
     })
 }
 
-fn key(text: &str) -> Result<Key, StoreError> {
+fn parse_key(text: &str) -> Result<Key, StoreError> {
     if !text.starts_with('/') {
         let cause = format!("key {text:?} does not begin with a slash");
         return Err(request_error(code::INVALID_FIELD, cause));

@@ -22,7 +22,7 @@ pub(crate) async fn open(
 ) -> Result<Success, KeysError> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
     // The replica and the guard each hold a copy of the key.
-    let key = state.account.charge(2 * request.key.as_bytes().len());
+    let key = state.account.track_memory(2 * request.key.as_bytes().len());
     match app.handle.watch(request).await? {
         WatchResponse::Open {
             index,

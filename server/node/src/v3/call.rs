@@ -5,7 +5,7 @@ use super::inbound::ApiMessage;
 use super::outbound::{Encoding, Reply};
 use super::token;
 use crate::api::{App, auth};
-use crate::budget::{Account, Charge, ConnectionClass, Permit, Reservation, StatePin, Upload};
+use crate::budget::{Account, ConnectionClass, MemoryGuard, Permit, Reservation, StatePin, Upload};
 use crate::requests::{Published, Shared};
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
@@ -45,7 +45,7 @@ pub(super) struct CallState {
     pub(super) headers: HeaderMap,
     /// The common name of the client's certificate.
     cert_name: Option<Arc<str>>,
-    charge: Charge,
+    charge: MemoryGuard,
     upload: Mutex<Option<Upload>>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct WriteResult {
 }
 
 impl WriteResult {
-    pub(super) fn done(self) -> Done {
+    pub(super) fn into_header_only_response(self) -> Done {
         Done {
             header: Some(self.header),
         }
@@ -73,12 +73,12 @@ impl WriteResult {
 }
 
 /// Permission check that requires the root role.
-pub(super) fn root(permissions: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
+pub(super) fn require_root(permissions: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
     permissions.check_root()
 }
 
 /// Permission check that accepts any authenticated user, or anyone if auth is disabled.
-pub(super) fn any_user(_: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
+pub(super) fn allow_any_user(_: &CallerPermissions<'_>, _: &Keyspace) -> Result<(), Error> {
     Ok(())
 }
 
@@ -93,7 +93,7 @@ impl Call {
         let fields = headers
             .iter()
             .map(|(name, value)| METADATA_OVERHEAD_BYTES + name.as_str().len() + value.len());
-        let charge = account.charge(fields.sum());
+        let charge = account.track_memory(fields.sum());
         Call(Box::new(CallState {
             app: Arc::clone(app),
             encoding,
@@ -127,10 +127,10 @@ impl Call {
     }
 
     /// Authenticates before a large request is read, so that it gets the right memory allowance.
-    pub(super) async fn classify(&self) {
+    pub(super) async fn authenticate_before_upload(&self) {
         if self.account().class() == ConnectionClass::Unauthenticated {
             // The handler rejects invalid credentials later.
-            drop(Box::pin(self.authorize_locally(&any_user)).await);
+            drop(Box::pin(self.authorize_locally(&allow_any_user)).await);
         }
     }
 
@@ -150,7 +150,9 @@ impl Call {
 
     /// Reserves memory, then encodes a response whose values are shared with the store.
     pub(super) async fn respond(&self, message: &impl ApiMessage) -> Reply {
-        let reservation = self.reserve(self.encoding.estimate(message.encoded_len())).await;
+        let reservation = self
+            .reserve(self.encoding.estimate_encoded_len(message.encoded_len()))
+            .await;
         Reply::Complete(reservation.attach(self.encoding.encode_unary(message)))
     }
 
@@ -187,7 +189,7 @@ impl Call {
     /// one would crash on the first v3 entry.
     pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
-        handle.admit()?;
+        handle.check_serves_clients()?;
         // Do not fail during an election: a dead leader's watchers reconnect just then, and Go's client
         // cancels a watch on "no leader", which makes Kubernetes relist everything.
         if self.needs_leader() {
@@ -246,12 +248,13 @@ impl Call {
                     .get(..6)
                     .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic ")) =>
             {
-                let user = Box::pin(auth::by_password(&self.app, &self.headers)).await?;
+                let user = Box::pin(auth::authenticate_by_password(&self.app, &self.headers)).await?;
                 Ok(user.map_or(Caller::Anonymous, |user| Caller::logged_in(&user)))
             }
             Some(credential) => {
                 let token = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
-                let user = token::Signer::of(self, &published.view).and_then(|signer| signer.verify(token, users));
+                let user =
+                    token::Signer::from_view(self, &published.view).and_then(|signer| signer.verify(token, users));
                 Ok(Caller::logged_in(user.ok_or(Error::InvalidAuthToken)?))
             }
             None => Ok(self
@@ -329,8 +332,8 @@ impl Call {
 
     /// Proposes a write that requires the root role.
     pub(super) async fn admin_write(&self, write: V3Write) -> Result<Done, RpcFailure> {
-        let caller = self.authorize(root).await?.0;
-        Ok(self.write(caller, write).await?.done())
+        let caller = self.authorize(require_root).await?.0;
+        Ok(self.write(caller, write).await?.into_header_only_response())
     }
 
     /// Runs expensive work on the blocking pool, with limited concurrency.

@@ -31,7 +31,7 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
         let due = {
             let published = handle.published();
             let keyspace = published.view.v3();
-            let due = compactor.due(handle.clock.now(), keyspace, handle.shared.v3.is_full(keyspace));
+            let due = compactor.revision_to_compact(handle.clock.now(), keyspace, handle.shared.v3.is_full(keyspace));
             due.filter(|_| published.status.leader == published.status.id)
         };
         if let Some(revision) = due {
@@ -70,7 +70,7 @@ impl Compactor {
     }
 
     /// The revision to compact at now, if any.
-    fn due(&mut self, now: u64, keyspace: &Keyspace, is_full: bool) -> Option<i64> {
+    fn revision_to_compact(&mut self, now: u64, keyspace: &Keyspace, is_full: bool) -> Option<i64> {
         let (revision, retention) = (keyspace.revision(), self.retention_ms());
         if self
             .samples
@@ -121,14 +121,14 @@ mod tests {
     /// The shortest history, in milliseconds, left by any compaction over two hours with one put every ten seconds.
     fn min_retained_ms(policy: AutoCompaction, quota: u64) -> u64 {
         let (mut compactor, mut keyspace) = (Compactor::new(policy, quota), Keyspace::default());
-        let put = TxnRequest::only(PutRequest {
+        let put = TxnRequest::with_single_operation(PutRequest {
             key: "k".into(),
             ..PutRequest::default()
         });
         let mut least = u64::MAX;
         for now in (0..2 * DEFAULT_RETENTION_MS).step_by(10_000) {
             keyspace.txn(&put).unwrap();
-            if let Some(revision) = compactor.due(now, &keyspace, keyspace.bytes() > quota) {
+            if let Some(revision) = compactor.revision_to_compact(now, &keyspace, keyspace.bytes() > quota) {
                 keyspace.compact(revision).unwrap();
                 least = least.min((keyspace.revision() - revision).cast_unsigned() * 10_000);
             }
@@ -158,7 +158,7 @@ mod tests {
         let mut compactor = Compactor::new(AutoCompaction::Adaptive, 1);
         assert!((0..3).all(|hour| {
             compactor
-                .due(hour * DEFAULT_RETENTION_MS, &Keyspace::default(), true)
+                .revision_to_compact(hour * DEFAULT_RETENTION_MS, &Keyspace::default(), true)
                 .is_none()
         }));
     }

@@ -8,23 +8,23 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 const NESTING_FACTOR: usize = 64;
 
 /// Memory used by one decoded condition or operation.
-pub(super) const PART_BYTES: usize = 256;
+pub(super) const DECODED_OPERATION_BYTES: usize = 256;
 
 /// Maximum JSON objects and fields per condition or operation.
-const OBJECTS_PER_PART: usize = 2;
-const FIELDS_PER_PART: usize = 14;
+const JSON_OBJECTS_PER_OPERATION: usize = 2;
+const JSON_FIELDS_PER_OPERATION: usize = 14;
 
 /// The protobuf decoder's recursion limit.
 const MAX_DEPTH: u32 = 100;
 
-pub(super) fn max_parts(txn_ops: usize) -> usize {
+pub(super) fn max_compares_and_ops(txn_ops: usize) -> usize {
     txn_ops.max(128).saturating_mul(NESTING_FACTOR)
 }
 
 /// Counts a transaction's conditions and operations, including nested ones.
-pub(super) fn parts(txn: &TxnRequest) -> usize {
+pub(super) fn count_compares_and_ops(txn: &TxnRequest) -> usize {
     let mut parts = txn.compare.len();
-    txn.any(&mut |operation| {
+    txn.any_operation(&mut |operation| {
         parts += 1;
         if let Operation::Txn(nested) = operation {
             parts += nested.compare.len();
@@ -35,7 +35,7 @@ pub(super) fn parts(txn: &TxnRequest) -> usize {
 }
 
 /// Counts the conditions and operations of a protobuf-encoded transaction, up to the first error.
-pub(super) fn encoded_parts(txn: &[u8]) -> usize {
+pub(super) fn count_protobuf_compares_and_ops(txn: &[u8]) -> usize {
     fn count(txn: &[u8], depth: u32) -> usize {
         let nested = |operation| {
             fields(operation)
@@ -69,28 +69,34 @@ fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 /// A lower bound on the conditions and operations in a JSON request, from counting `{`, `[` and `,`. Base64
 /// contains none of these.
-pub(super) fn json_parts(document: &[u8]) -> usize {
+pub(super) fn estimate_json_compares_and_ops(document: &[u8]) -> usize {
     let count = |wanted: char| str::from_utf8(document).map_or(document.len(), |text| text.matches(wanted).count());
-    (count('{') / OBJECTS_PER_PART).max((count(',') + count('[')) / FIELDS_PER_PART)
+    (count('{') / JSON_OBJECTS_PER_OPERATION).max((count(',') + count('[')) / JSON_FIELDS_PER_OPERATION)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{encoded_parts, json_parts, parts};
+    use super::{count_compares_and_ops, count_protobuf_compares_and_ops, estimate_json_compares_and_ops};
     use berth_etcd3::kv::{Compare, PutRequest, TxnRequest};
     use berth_etcd3::{Message as _, json};
 
     #[test]
-    fn all_encodings_count_nested_parts() {
+    fn all_encodings_count_nested_compares_and_ops() {
         let inner = TxnRequest {
             compare: vec![Compare::default(); 3],
-            ..TxnRequest::only(PutRequest::default())
+            ..TxnRequest::with_single_operation(PutRequest::default())
         };
         let txn = TxnRequest {
             failure: vec![inner.clone().into(); 2],
             ..inner
         };
-        assert_eq!((parts(&txn), encoded_parts(&txn.encode_to_vec())), (14, 14));
-        assert!((7..=14).contains(&json_parts(json::to_string(&txn).as_bytes())));
+        assert_eq!(
+            (
+                count_compares_and_ops(&txn),
+                count_protobuf_compares_and_ops(&txn.encode_to_vec())
+            ),
+            (14, 14)
+        );
+        assert!((7..=14).contains(&estimate_json_compares_and_ops(json::to_string(&txn).as_bytes())));
     }
 }

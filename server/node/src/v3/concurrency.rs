@@ -5,7 +5,7 @@ use super::call::{Call, ReadConsistency};
 use super::failure::RpcFailure;
 use super::outbound::Reply;
 use super::{kv, lease};
-use crate::budget::Charge;
+use crate::budget::MemoryGuard;
 use crate::requests::Shared;
 use crate::v3_shared::WatchNotifier;
 use berth_etcd3::Message as _;
@@ -40,7 +40,11 @@ pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockRespons
 }
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, RpcFailure> {
-    let header = Some(kv::run(&call, TxnRequest::only(delete(request.key))).await?.0);
+    let header = Some(
+        kv::run(&call, TxnRequest::with_single_operation(delete(request.key)))
+            .await?
+            .0,
+    );
     Ok(Done { header })
 }
 
@@ -52,7 +56,11 @@ pub(super) async fn campaign(call: Call, request: CampaignRequest) -> Result<Cam
 
 pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
-    let (header, outcome) = kv::run(&call, if_held(&leader, put(&leader, request.value))).await?;
+    let (header, outcome) = kv::run(
+        &call,
+        txn_if_create_revision_matches(&leader, put(&leader, request.value)),
+    )
+    .await?;
     let header = Some(header);
     Ok(outcome
         .succeeded
@@ -62,19 +70,26 @@ pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Don
 
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
-    let header = Some(kv::run(&call, if_held(&leader, delete(leader.key.clone()))).await?.0);
+    let header = Some(
+        kv::run(
+            &call,
+            txn_if_create_revision_matches(&leader, delete(leader.key.clone())),
+        )
+        .await?
+        .0,
+    );
     Ok(Done { header })
 }
 
 pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
-    let queue = queue_of(&request.name);
+    let queue = queue_key_range(&request.name);
     let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
     let leader = keyspace
-        .within(queue.span())
+        .versions_in_span(queue.span())
         .min_by_key(|version| version.create_revision());
     let response = LeaderResponse {
         header: Some(call.header_at(keyspace.revision())),
-        kv: Some(leader.ok_or(Error::ElectionNoLeader)?.message()),
+        kv: Some(leader.ok_or(Error::ElectionNoLeader)?.to_key_value()),
     };
     drop(keyspace);
     Ok(call.respond(&response).await)
@@ -82,10 +97,10 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, 
 
 /// Streams the current leader, its value updates, and each subsequent leader.
 pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
-    let queue = queue_of(&request.name);
+    let queue = queue_key_range(&request.name);
     let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
     let call = Arc::new(call);
-    let candidates = keyspace.within(queue.span());
+    let candidates = keyspace.versions_in_span(queue.span());
     let mut observer = Observer {
         candidates: candidates
             .map(|version| (version.key().to_vec(), version.clone()))
@@ -95,7 +110,7 @@ pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply,
         queue,
         last_reported: None,
         unsent: VecDeque::new(),
-        charge: call.account().charge(0),
+        charge: call.account().track_memory(0),
     };
     observer.report_leader(keyspace.revision());
     Ok(
@@ -112,7 +127,7 @@ struct Observer {
     candidates: BTreeMap<Vec<u8>, Version>,
     last_reported: Option<Version>,
     unsent: VecDeque<LeaderResponse>,
-    charge: Charge,
+    charge: MemoryGuard,
 }
 
 impl Observer {
@@ -134,7 +149,7 @@ impl Observer {
         let reservation = self
             .call
             .account()
-            .reserve(encoding.estimate(response.encoded_len()))
+            .reserve(encoding.estimate_encoded_len(response.encoded_len()))
             .await;
         Ok(reservation.attach(encoding.encode_streamed(&response).into()))
     }
@@ -145,7 +160,7 @@ impl Observer {
             self.last_reported = leader.cloned();
             let response = LeaderResponse {
                 header: Some(self.call.header_at(revision)),
-                kv: leader.map(Version::message),
+                kv: leader.map(Version::to_key_value),
             };
             self.unsent.push_back(response);
         }
@@ -163,8 +178,8 @@ async fn acquire(
     lease: i64,
     value: Option<Bytes>,
 ) -> Result<(Option<ResponseHeader>, LeaderKey), RpcFailure> {
-    let _names = call.account().charge(NAME_COPIES * name.len());
-    let queue = queue_of(&name);
+    let _names = call.account().track_memory(NAME_COPIES * name.len());
+    let queue = queue_key_range(&name);
     read(&call, &queue, ReadConsistency::Serializable).await?;
     let lease = match lease {
         0 => {
@@ -211,7 +226,7 @@ async fn acquire(
                 return Err(Error::SessionExpired.into());
             }
             let before = keyspace
-                .within(queue.span())
+                .versions_in_span(queue.span())
                 .filter(|other| other.create_revision() < entry.rev);
             let Some(last) = before.max_by_key(|other| other.create_revision()) else {
                 return Ok(call.header_at(keyspace.revision()));
@@ -240,7 +255,7 @@ async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) ->
         key: entry.key.clone(),
         ..RangeRequest::default()
     });
-    let mut txn = if_held(&entry, put(&entry, value.clone().unwrap_or_default()));
+    let mut txn = txn_if_create_revision_matches(&entry, put(&entry, value.clone().unwrap_or_default()));
     txn.failure.extend(
         value
             .map(|value| put(&entry, value).into())
@@ -271,7 +286,7 @@ impl Drop for Waiter {
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.acquired) {
             let (call, txn) = (
                 Arc::clone(&self.call),
-                if_held(&self.entry, delete(self.entry.key.clone())),
+                txn_if_create_revision_matches(&self.entry, delete(self.entry.key.clone())),
             );
             // If this fails, the key expires with its lease.
             runtime.spawn(async move { drop(kv::run(&call, txn).await) });
@@ -280,7 +295,7 @@ impl Drop for Waiter {
 }
 
 /// The key range of a lock or election.
-fn queue_of(name: &[u8]) -> WatchSpec {
+fn queue_key_range(name: &[u8]) -> WatchSpec {
     let key = Bytes::from([name, b"/"].concat());
     WatchSpec {
         end: prefix_end(&key),
@@ -301,8 +316,8 @@ async fn read(call: &Call, queue: &WatchSpec, consistency: ReadConsistency) -> R
 }
 
 /// A transaction that runs `operation` only if the key's create revision is `rev`; 0 means the key must not exist.
-fn if_held(entry: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
-    let mut txn = TxnRequest::only(operation);
+fn txn_if_create_revision_matches(entry: &LeaderKey, operation: impl Into<RequestOp>) -> TxnRequest {
+    let mut txn = TxnRequest::with_single_operation(operation);
     txn.compare.push(Compare {
         target: CompareTarget::Create as i32,
         key: entry.key.clone(),

@@ -40,16 +40,16 @@ pub(crate) async fn respond(
     let running = if head.method != Method::POST {
         Err(error::method_not_allowed("POST"))
     } else if is_disallowed_origin(app, &head.headers) {
-        Err(error::plain(StatusCode::FORBIDDEN, ORIGIN_NOT_ALLOWED))
+        Err(error::plain_text_response(StatusCode::FORBIDDEN, ORIGIN_NOT_ALLOWED))
     } else {
         let running = InFlightCall::by_path(path, &app.handle.shared, &state.account);
-        running.ok_or_else(|| error::plain(StatusCode::NOT_FOUND, "Not Found\n"))
+        running.ok_or_else(|| error::plain_text_response(StatusCode::NOT_FOUND, "Not Found\n"))
     };
     let mut running = match running {
         Ok(running) => running,
         Err(response) => {
             state.set_reading_body();
-            body::ignore(incoming, head.headers.contains_key(header::EXPECT)).await;
+            body::drain_unused(incoming, head.headers.contains_key(header::EXPECT)).await;
             return response;
         }
     };
@@ -67,7 +67,7 @@ pub(crate) async fn respond(
     );
     let reply = tokio::select! {
         biased;
-        failure = expired(deadline) => Err(failure),
+        failure = wait_for_deadline(deadline) => Err(failure),
         reply = running.run(call, Inbound::Json(incoming, BytesMut::new())) => reply,
     };
     match reply {
@@ -91,7 +91,7 @@ pub(crate) async fn respond(
 }
 
 /// Resolves at the deadline of a call, if it has one.
-async fn expired(deadline: Option<Instant>) -> RpcFailure {
+async fn wait_for_deadline(deadline: Option<Instant>) -> RpcFailure {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
@@ -100,7 +100,7 @@ async fn expired(deadline: Option<Instant>) -> RpcFailure {
 }
 
 fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> ResponseStream {
-    let mut expired = Box::pin(expired(deadline));
+    let mut expired = Box::pin(wait_for_deadline(deadline));
     let next = move |context: &mut Context<'_>| match expired.as_mut().poll(context) {
         Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
         Poll::Pending => chunks.poll_next_unpin(context),

@@ -4,7 +4,7 @@ use super::call::Call;
 use super::complexity;
 use super::failure::RpcFailure;
 use crate::api::body::{self, FormError};
-use crate::budget::{Charge, SMALL_REQUEST_BYTES, Stalled, Upload};
+use crate::budget::{MemoryGuard, SMALL_REQUEST_BYTES, Stalled, Upload};
 use crate::metrics::Metrics;
 use berth_etcd3::json::{self, Json};
 use berth_etcd3::kv::TxnRequest;
@@ -45,7 +45,7 @@ impl Inbound {
             Inbound::Grpc(mut messages) => {
                 let is_txn = TypeId::of::<M>() == TypeId::of::<TxnRequest>();
                 let upload = receive(call, &mut messages, limit, is_txn).await?;
-                Ok((messages.next().await?.ok_or_else(missing)?, upload))
+                Ok((messages.next().await?.ok_or_else(missing_request_error)?, upload))
             }
             Inbound::Json(incoming, _) => {
                 // Allow for base64's 4/3 expansion.
@@ -56,7 +56,7 @@ impl Inbound {
     }
 
     /// Reads a stream's next request; `None` at end of stream. Cancel safe. `buffer` is charged for the buffered bytes.
-    pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut Charge) -> Result<Option<M>, RpcFailure> {
+    pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut MemoryGuard) -> Result<Option<M>, RpcFailure> {
         let (incoming, read) = match self {
             Inbound::Grpc(messages) => {
                 // Even one unread byte keeps the whole buffer allocated.
@@ -115,12 +115,12 @@ async fn receive(
     limit: usize,
     is_txn: bool,
 ) -> Result<Upload, RpcFailure> {
-    let length = messages.next_length().await?.ok_or_else(missing)?;
+    let length = messages.next_length().await?.ok_or_else(missing_request_error)?;
     check_length(length, limit)?;
     Metrics::add(&call.shared().v3.counts.received_bytes, length as u64);
     if length > SMALL_REQUEST_BYTES {
-        let _read = call.account().charge(messages.buffered().len());
-        call.classify().await;
+        let _read = call.account().track_memory(messages.buffered().len());
+        call.authenticate_before_upload().await;
     }
     let mut upload = Upload::new(call.account(), length);
     loop {
@@ -130,12 +130,12 @@ async fn receive(
             .map_err(|_| crate::handle::AdmissionError::Overloaded)?;
         if let Some(message) = messages.buffered().get(..length) {
             if is_txn {
-                add_parts(call, &mut upload, complexity::encoded_parts(message))?;
+                account_for_txn_operations(call, &mut upload, complexity::count_protobuf_compares_and_ops(message))?;
             }
             return Ok(upload);
         }
         if !Box::pin(upload.receive(messages.read())).await?? {
-            return Err(missing());
+            return Err(missing_request_error());
         }
     }
 }
@@ -143,7 +143,7 @@ async fn receive(
 /// Reads the body and parses its first JSON value, if any.
 async fn receive_json(call: &Call, incoming: Incoming, limit: usize) -> Result<(Option<Value>, Upload), RpcFailure> {
     if body::may_be_large(&incoming) {
-        call.classify().await;
+        call.authenticate_before_upload().await;
     }
     let read = body::read(incoming, false, limit, call.account()).await;
     let (document, mut upload) = read.map_err(|error| match error {
@@ -153,16 +153,16 @@ async fn receive_json(call: &Call, incoming: Incoming, limit: usize) -> Result<(
         FormError::Overloaded => Error::TooManyRequests.into(),
     })?;
     Metrics::add(&call.shared().v3.counts.received_bytes, document.len() as u64);
-    add_parts(call, &mut upload, complexity::json_parts(&document))?;
+    account_for_txn_operations(call, &mut upload, complexity::estimate_json_compares_and_ops(&document))?;
     let value = serde_json::Deserializer::from_slice(&document).into_iter().next();
     Ok((value.transpose().map_err(invalid_argument)?, upload))
 }
 
-fn add_parts(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error> {
-    if parts > complexity::max_parts(call.shared().limits.v3.txn_ops) {
+fn account_for_txn_operations(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error> {
+    if parts > complexity::max_compares_and_ops(call.shared().limits.v3.txn_ops) {
         return Err(Error::TooManyOps);
     }
-    upload.add(parts * complexity::PART_BYTES);
+    upload.add(parts * complexity::DECODED_OPERATION_BYTES);
     Ok(())
 }
 
@@ -172,7 +172,7 @@ impl From<Stalled> for RpcFailure {
     }
 }
 
-fn missing() -> RpcFailure {
+fn missing_request_error() -> RpcFailure {
     RpcFailure::new(Code::InvalidArgument, "the call has no request")
 }
 

@@ -17,31 +17,31 @@ use std::sync::Arc;
 
 /// Limit on a transaction's [`Cost`]: this many steps or twice the key count, whichever is larger. Applying
 /// it blocks other writes.
-const MAX_STEPS: u64 = 1_000_000;
+const MAX_TXN_STEPS: u64 = 1_000_000;
 
 /// Costlier transactions run one at a time and are checked on the blocking pool.
-const CHEAP_STEPS: u64 = 256;
+const MAX_CHEAP_TXN_STEPS: u64 = 256;
 
 /// Ranges are read outside the event loop, so their step limit is higher by this factor.
-const RANGE_FACTOR: u64 = 16;
+const RANGE_STEP_LIMIT_FACTOR: u64 = 16;
 
 /// Larger responses are encoded on the blocking pool.
 const MAX_INLINE_RESPONSE_BYTES: usize = 4 << 20;
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFailure> {
-    let (header, mut outcome) = run(&call, TxnRequest::only(request)).await?;
+    let (header, mut outcome) = run(&call, TxnRequest::with_single_operation(request)).await?;
     let Some((_, OpResult::Put(previous))) = outcome.results.pop() else {
         return Err(Error::Timeout.into());
     };
     let response = PutResponse {
         header: Some(header),
-        prev_kv: previous.as_ref().map(Version::message),
+        prev_kv: previous.as_ref().map(Version::to_key_value),
     };
     Ok(call.respond(&response).await)
 }
 
 pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, RpcFailure> {
-    reply(&call, TxnRequest::only(request), |mut txn| {
+    reply(&call, TxnRequest::with_single_operation(request), |mut txn| {
         let deleted = txn.responses.pop().and_then(|response| response.response_delete_range);
         let mut deleted = *deleted.unwrap_or_default();
         deleted.header = txn.header;
@@ -59,12 +59,12 @@ pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Do
 }
 
 async fn reply<A: ApiMessage>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> A) -> Result<Reply, RpcFailure> {
-    let (writes, mut ranges) = (txn.writes(), 0_usize);
-    txn.any(&mut |operation| {
+    let (writes, mut ranges) = (txn.has_writes(), 0_usize);
+    txn.any_operation(&mut |operation| {
         ranges += usize::from(writes && matches!(operation, Operation::Range(_)));
         false
     });
-    let _states = call.account().charge(ranges.saturating_sub(1) * RANGE_BYTES);
+    let _states = call.account().track_memory(ranges.saturating_sub(1) * RANGE_BYTES);
     let (header, outcome) = run(call, txn).await?;
     let (encoding, is_short) = (call.encoding, outcome.is_cheap());
     let reserved = reserve(call, outcome, is_short).await;
@@ -92,14 +92,16 @@ async fn reserve(
     outcome: TxnOutcome,
     is_short: bool,
 ) -> Result<(TxnOutcome, usize, Reservation), RpcFailure> {
-    let mut steps = RANGE_FACTOR * max_steps(call.shared().published.load().view.v3());
+    let mut steps = RANGE_STEP_LIMIT_FACTOR * max_steps(call.shared().published.load().view.v3());
     let measure = move || (outcome.response_bytes(&mut steps), outcome);
     let (bytes, outcome) = if is_short {
         measure()
     } else {
         Box::pin(call.run_blocking(measure)).await?
     };
-    let bytes = call.encoding.estimate(usize::try_from(bytes?).unwrap_or(usize::MAX));
+    let bytes = call
+        .encoding
+        .estimate_encoded_len(usize::try_from(bytes?).unwrap_or(usize::MAX));
     let limit = call.shared().budget.shares.max_response;
     if bytes > limit {
         let text = format!(
@@ -121,10 +123,10 @@ async fn reserve(
 /// Runs a transaction: through the log if it may write, else on the published state.
 pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     check_txn(&txn, call.shared().limits.v3.txn_ops)?;
-    if complexity::parts(&txn) > complexity::max_parts(call.shared().limits.v3.txn_ops) {
+    if complexity::count_compares_and_ops(&txn) > complexity::max_compares_and_ops(call.shared().limits.v3.txn_ops) {
         return Err(Error::TooManyOps.into());
     }
-    if !txn.writes() {
+    if !txn.has_writes() {
         return Box::pin(read(call, txn)).await;
     }
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
@@ -141,7 +143,7 @@ pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader,
 }
 
 fn max_steps(keyspace: &Keyspace) -> u64 {
-    MAX_STEPS.max(2 * keyspace.key_count() as u64)
+    MAX_TXN_STEPS.max(2 * keyspace.key_count() as u64)
 }
 
 /// Checks the cost against the published state. The state may change before apply, so the limits are included
@@ -156,8 +158,11 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             V3Write::Txn(txn)
         }
     };
-    if keyspace().check_cost(&txn, CHEAP_STEPS, quota).is_ok() {
-        match call.write(caller.clone(), limited(txn.clone(), 4 * CHEAP_STEPS)).await {
+    if keyspace().check_cost(&txn, MAX_CHEAP_TXN_STEPS, quota).is_ok() {
+        match call
+            .write(caller.clone(), limited(txn.clone(), 4 * MAX_CHEAP_TXN_STEPS))
+            .await
+        {
             // The state grew meanwhile and nothing was applied, so retry as a costly transaction.
             Err(failure) if failure == Error::TooMuchWork.into() => {}
             written => return written,
@@ -175,14 +180,16 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
 async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let is_serializable = |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
-    let consistency = if txn.any(&mut { is_serializable }) && !txn.any(&mut |operation| !is_serializable(operation)) {
+    let consistency = if txn.any_operation(&mut { is_serializable })
+        && !txn.any_operation(&mut |operation| !is_serializable(operation))
+    {
         ReadConsistency::Serializable
     } else {
         ReadConsistency::Linearizable
     };
     let mut keyspace = Keyspace::clone(call.read(consistency, may_run).await?.1.view.v3());
     let header = call.header_at(keyspace.revision());
-    let outcome = if keyspace.check_cost(&txn, CHEAP_STEPS, 0).is_ok() {
+    let outcome = if keyspace.check_cost(&txn, MAX_CHEAP_TXN_STEPS, 0).is_ok() {
         keyspace.txn(&txn)
     } else {
         call.run_blocking(move || {

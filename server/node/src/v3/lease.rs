@@ -1,6 +1,6 @@
 //! The `Lease` service.
 
-use super::call::{Call, ReadConsistency, any_user};
+use super::call::{Call, ReadConsistency, allow_any_user};
 use super::failure::RpcFailure;
 use super::inbound::Inbound;
 use super::outbound::Reply;
@@ -36,20 +36,23 @@ pub(super) async fn create(call: &Call, request: LeaseGrantRequest) -> Result<Le
     // As in etcd, a lease must outlast an election: the minimum TTL is 1.5 election timeouts, rounded up to seconds.
     let min_ttl = (call.app.handle.cluster.timeouts.election_ms * 3).div_ceil(2_000);
     let ttl = request.ttl.max(min_ttl.cast_signed());
-    let (caller, _) = call.authorize(any_user).await?;
+    let (caller, _) = call.authorize(allow_any_user).await?;
     let header = Some(call.write(caller, V3Write::Grant { id, ttl }).await?.header);
     Ok(LeaseResponse { header, id, ttl })
 }
 
 pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, RpcFailure> {
-    let (caller, _) = call.authorize(any_user).await?;
-    Ok(call.write(caller, V3Write::Revoke(id)).await?.done())
+    let (caller, _) = call.authorize(allow_any_user).await?;
+    Ok(call
+        .write(caller, V3Write::Revoke(id))
+        .await?
+        .into_header_only_response())
 }
 
 pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
     let call = Arc::new(call);
     let requests = stream::try_unfold(
-        (inbound, call.account().charge(0)),
+        (inbound, call.account().track_memory(0)),
         async |(mut inbound, mut buffer)| {
             let request = inbound.next::<LeaseId>(&mut buffer).await?;
             Ok(request.map(|request| (request, (inbound, buffer))))
@@ -62,8 +65,8 @@ pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
 
 /// Renews a lease. A missing lease is reported as TTL 0, not as an error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
-    let _renewal = call.account().charge(RENEWAL_BYTES);
-    call.authorize(any_user).await?;
+    let _renewal = call.account().track_memory(RENEWAL_BYTES);
+    call.authorize(allow_any_user).await?;
     query_leader(&call, id, true).await?;
     Metrics::add(&call.shared().v3.counts.renewals, 1);
     let ttl = call
@@ -110,13 +113,13 @@ pub(super) async fn time_to_live(
         ttl: lease.map_or(-1, left),
         granted_ttl: lease.map_or(0, |lease| lease.ttl),
         keys: keys
-            .filter_map(|key| Some(published.view.v3().get(key)?.message().key))
+            .filter_map(|key| Some(published.view.v3().get(key)?.to_key_value().key))
             .collect(),
     })
 }
 
 pub(super) async fn leases(call: Call, _: Empty) -> Result<LeaseLeasesResponse, RpcFailure> {
-    let (_, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
+    let (_, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     Ok(LeaseLeasesResponse {
         header: call.header(),
         leases: published.view.v3().leases().map(|(id, _)| LeaseId { id }).collect(),

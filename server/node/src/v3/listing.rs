@@ -49,13 +49,13 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
         drop(rest);
         let _keys = call
             .account()
-            .charge(first.kvs.len().saturating_sub(1) * KEY_OVERHEAD_BYTES);
+            .track_memory(first.kvs.len().saturating_sub(1) * KEY_OVERHEAD_BYTES);
         return Ok(call.respond(&first).await);
     }
     let held = (
         call.pin_state(),
         call.account()
-            .charge(listing.rest.unshared_bytes() + listing.first.kvs.len() * KEY_OVERHEAD_BYTES),
+            .track_memory(listing.rest.unshared_bytes() + listing.first.kvs.len() * KEY_OVERHEAD_BYTES),
     );
     let chunks = stream::unfold((listing, held), async |(mut listing, held)| {
         // Yield to other calls between chunks.
@@ -114,7 +114,7 @@ impl Listing {
             .iter()
             .map(|kv| kv.key.len() + kv.value.len() + ENCODED_OVERHEAD_BYTES)
             .sum();
-        let reservation = account.reserve(self.encoding.estimate(bytes)).await;
+        let reservation = account.reserve(self.encoding.estimate_encoded_len(bytes)).await;
         Some(reservation.attach(self.encode(&part)))
     }
 

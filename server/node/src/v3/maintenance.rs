@@ -1,10 +1,10 @@
 //! Member status, alarms, and the standard gRPC health check.
 
-use super::call::{Call, root};
+use super::call::{Call, require_root};
 use super::failure::RpcFailure;
 use super::members::is_learner;
 use super::outbound::Reply;
-use crate::version::COMPATIBLE;
+use crate::version::COMPATIBLE_ETCD_VERSION;
 use berth_etcd3::maintenance::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HealthCheckResponse, ServingStatus,
     StatusResponse,
@@ -33,7 +33,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, RpcFa
     let bytes = keyspace.bytes().max(MIN_DB_SIZE_BYTES).cast_signed();
     Ok(StatusResponse {
         header: Some(call.header_at(keyspace.revision())),
-        version: COMPATIBLE.to_owned(),
+        version: COMPATIBLE_ETCD_VERSION.to_owned(),
         db_size: bytes,
         leader: status.leader,
         raft_index: status.commit,
@@ -48,7 +48,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, RpcFa
 pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResponse, RpcFailure> {
     let disarms = match AlarmAction::of(request.action) {
         Some(AlarmAction::Get) => false,
-        Some(AlarmAction::Deactivate) => call.authorize(root).await.map(|_| true)?,
+        Some(AlarmAction::Deactivate) => call.authorize(require_root).await.map(|_| true)?,
         Some(AlarmAction::Activate) | None => {
             let text = "a client cannot raise an alarm: each member raises and clears its own";
             return Err(RpcFailure::new(Code::Unimplemented, text));
@@ -75,7 +75,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
 
 /// A no-op: compaction already frees all reclaimable space.
 pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure> {
-    call.authorize(root).await?;
+    call.authorize(require_root).await?;
     Ok(Done { header: call.header() })
 }
 

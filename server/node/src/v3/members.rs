@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use super::call::{Call, root};
+use super::call::{Call, require_root};
 use super::failure::RpcFailure;
 use crate::api::member_urls::checked_urls;
 use crate::membership::{ChangeOutcome, MembershipChange};
@@ -25,13 +25,13 @@ pub(super) async fn list(call: Call, request: MemberListRequest) -> Result<Membe
 }
 
 pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MemberAddResponse, RpcFailure> {
-    call.authorize(root).await?;
-    let peer_urls = urls(&request.peer_urls)?;
+    call.authorize(require_root).await?;
+    let peer_urls = parse_peer_urls(&request.peer_urls)?;
     let id = crate::random::random().map_err(|_| Error::Stopped)?.max(1);
     if request.is_learner {
         call.admin_write(V3Write::MarkManualLearner(id)).await?;
     }
-    let MembersResponse { header, members } = change(&call, MembershipChange::Add { id, peer_urls }).await?;
+    let MembersResponse { header, members } = change_membership(&call, MembershipChange::Add { id, peer_urls }).await?;
     let member = members.iter().find(|member| member.id == id).cloned();
     Ok(MemberAddResponse {
         header,
@@ -41,18 +41,18 @@ pub(super) async fn add(call: Call, request: MemberAddRequest) -> Result<MemberA
 }
 
 pub(super) async fn remove(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, RpcFailure> {
-    call.authorize(root).await?;
-    change(&call, MembershipChange::Remove { id }).await
+    call.authorize(require_root).await?;
+    change_membership(&call, MembershipChange::Remove { id }).await
 }
 
 pub(super) async fn update(call: Call, request: MemberUpdateRequest) -> Result<MembersResponse, RpcFailure> {
-    call.authorize(root).await?;
-    let (id, peer_urls) = (request.id, urls(&request.peer_urls)?);
-    change(&call, MembershipChange::Move { id, peer_urls }).await
+    call.authorize(require_root).await?;
+    let (id, peer_urls) = (request.id, parse_peer_urls(&request.peer_urls)?);
+    change_membership(&call, MembershipChange::Move { id, peer_urls }).await
 }
 
 pub(super) async fn promote(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, RpcFailure> {
-    call.authorize(root).await?;
+    call.authorize(require_root).await?;
     call.catch_up().await?;
     if !call.app.handle.cluster.membership().contains(id) {
         return Err(Error::MemberNotFound.into());
@@ -65,7 +65,7 @@ pub(super) async fn promote(call: Call, MemberId { id }: MemberId) -> Result<Mem
 }
 
 pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Result<Done, RpcFailure> {
-    let (_, published) = call.authorize(root).await?;
+    let (_, published) = call.authorize(require_root).await?;
     if published.status.leader != published.status.id {
         return Err(Error::NotLeader.into());
     }
@@ -129,11 +129,11 @@ fn with_peer_host(client_url: &str, peer_url: &str) -> Option<String> {
     Some(format!("{scheme}://{host}:{}", address.port()))
 }
 
-fn urls(texts: &[String]) -> Result<Vec<String>, Error> {
+fn parse_peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
     checked_urls(texts.iter().map(|text| text.trim()).collect()).map_err(|_| Error::MemberBadUrls)
 }
 
-async fn change(call: &Call, change: MembershipChange) -> Result<MembersResponse, RpcFailure> {
+async fn change_membership(call: &Call, change: MembershipChange) -> Result<MembersResponse, RpcFailure> {
     call.check_has_leader()?;
     let on_unsafe = |reason| {
         RpcFailure::new(

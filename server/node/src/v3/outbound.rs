@@ -24,7 +24,7 @@ pub(super) enum Encoding {
 
 impl Encoding {
     /// Estimates a message's encoded length from its protobuf size.
-    pub(super) fn estimate(self, bytes: usize) -> usize {
+    pub(super) fn estimate_encoded_len(self, bytes: usize) -> usize {
         match self {
             Encoding::Grpc => bytes,
             Encoding::Json => bytes.saturating_add(bytes / 2),

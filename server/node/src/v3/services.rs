@@ -5,7 +5,7 @@ use super::failure::RpcFailure;
 use super::inbound::{ApiMessage, Inbound};
 use super::outbound::Reply;
 use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
-use crate::budget::{Account, Charge, Reservation};
+use crate::budget::{Account, MemoryGuard, Reservation};
 use crate::metrics::Metrics;
 use crate::requests::Shared;
 use crate::v3_shared::CallCounts;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) const KV: &str = "etcdserverpb.KV";
 
 /// Base memory charge per open call, which covers a small response.
-const CALL_BYTES: usize = 5 << 10;
+const CALL_OVERHEAD_BYTES: usize = 5 << 10;
 
 struct Method {
     service: &'static str,
@@ -132,13 +132,13 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
     inbound: Inbound,
     handler: impl FnOnce(Call, Q) -> F,
 ) -> Result<Reply, RpcFailure> {
-    let (encoding, charge) = (call.encoding, call.account().charge(0));
+    let (encoding, charge) = (call.encoding, call.account().track_memory(0));
     let limit = call.shared().budget.shares.max_response / 2;
     let (request, mut upload) = inbound.read_unary(&call).await?;
     // The handler may wait indefinitely for a lock, so release the shared pools.
     upload.move_to_account();
     let response = handler(call, request).await?;
-    if encoding.estimate(response.encoded_len()) > limit {
+    if encoding.estimate_encoded_len(response.encoded_len()) > limit {
         return Err(RpcFailure::new(
             Code::ResourceExhausted,
             "the response would not fit into the memory",
@@ -156,7 +156,7 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
 pub(super) struct InFlightCall {
     shared: Arc<Shared>,
     method: usize,
-    pub(super) charge: Charge,
+    pub(super) charge: MemoryGuard,
     /// The gRPC status code; `Cancelled` until the call completes.
     pub(super) code: i32,
 }
@@ -180,7 +180,7 @@ impl InFlightCall {
     fn start(shared: &Arc<Shared>, account: &Arc<Account>, is_match: impl Fn(&Method) -> bool) -> Option<InFlightCall> {
         let running = InFlightCall {
             method: METHODS.iter().position(is_match)?,
-            charge: account.charge(CALL_BYTES),
+            charge: account.track_memory(CALL_OVERHEAD_BYTES),
             shared: Arc::clone(shared),
             code: Code::Cancelled as i32,
         };

@@ -1,9 +1,9 @@
 //! Exports the state as an etcd bbolt database and computes etcd-compatible hashes, all on the blocking pool.
 
-use super::call::{Call, root};
+use super::call::{Call, require_root};
 use super::failure::RpcFailure;
 use super::outbound::Reply;
-use crate::backup::etcd::{EtcdHistory, tables};
+use crate::backup::etcd::{EtcdHistory, export_tables};
 use berth_bolt::Export;
 use berth_etcd3::maintenance::{HashKvRequest, HashKvResponse, HashResponse, SnapshotResponse};
 use berth_etcd3::{Empty, Error};
@@ -24,7 +24,7 @@ const MAX_BUFFERED_CHUNKS: usize = 4;
 /// Streams a snapshot of this member's applied state. As in etcd it needs no quorum; with one, it includes
 /// all previously acknowledged writes.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
-    call.authorize(root).await?;
+    call.authorize(require_root).await?;
     let busy = |_| {
         RpcFailure::new(
             Code::ResourceExhausted,
@@ -34,7 +34,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
     let permit = Arc::clone(&call.app.backups).try_acquire_owned().map_err(busy)?;
     // Operators need a snapshot most when there is no quorum.
     drop(call.catch_up().await);
-    let (_, published) = call.authorize(root).await?;
+    let (_, published) = call.authorize(require_root).await?;
     let revision = published.view.v3().revision();
     tracing::info!(revision, "taking a snapshot in etcd's format");
     let (header, encoding) = (call.header_at(revision), call.encoding);
@@ -61,7 +61,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
 
 /// Sends the database in chunks, each with the remaining byte count, followed by its checksum.
 fn write(view: &View, mut send: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
-    let (tables, stored) = (tables(view), EtcdHistory(view.v3()));
+    let (tables, stored) = (export_tables(view), EtcdHistory(view.v3()));
     let export = Export::new(&tables, &stored)?;
     let chunks = ChunkWriter {
         send: &mut send,
@@ -90,15 +90,15 @@ impl<F: FnMut(&[u8], u64) -> io::Result<()>> Write for ChunkWriter<F> {
 }
 
 pub(super) async fn hash(call: Call, _: Empty) -> Result<HashResponse, RpcFailure> {
-    let (_, published) = call.authorize(root).await?;
+    let (_, published) = call.authorize(require_root).await?;
     let header = Some(call.header_at(published.view.v3().revision()));
-    let hash = move || berth_bolt::hash(&tables(&published.view), &EtcdHistory(published.view.v3()));
+    let hash = move || berth_bolt::hash(&export_tables(&published.view), &EtcdHistory(published.view.v3()));
     let hash = call.run_blocking(hash).await?;
     Ok(HashResponse { header, hash })
 }
 
 pub(super) async fn hash_kv(call: Call, request: HashKvRequest) -> Result<HashKvResponse, RpcFailure> {
-    let (_, published) = call.authorize(root).await?;
+    let (_, published) = call.authorize(require_root).await?;
     let keyspace = Arc::clone(published.view.v3());
     let revision = match request.revision {
         0 => keyspace.revision(),

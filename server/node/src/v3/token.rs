@@ -50,14 +50,14 @@ pub(super) struct Signer {
 
 impl Signer {
     /// `None` if no token can be valid: all members support the secret, but it has not been created yet.
-    pub(super) fn of(call: &Call, view: &View) -> Option<Signer> {
+    pub(super) fn from_view(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
         (secret.is_some() || !call.cluster_supports(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
     }
 
     /// The signer for a login, creating the secret first if needed.
     pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
-        let current = || Signer::of(call, &call.app.handle.published().view);
+        let current = || Signer::from_view(call, &call.app.handle.published().view);
         if current().is_none() {
             call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?).await?;
         }

@@ -1,6 +1,6 @@
 //! The `Auth` service. Users, roles and the enabled flag are shared with v2.
 
-use super::call::{Call, ReadConsistency, any_user, root};
+use super::call::{Call, ReadConsistency, allow_any_user, require_root};
 use super::failure::RpcFailure;
 use super::token;
 use crate::api::auth::MAX_PASSWORD_BYTES;
@@ -36,7 +36,7 @@ pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<Aut
 }
 
 pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
-    let done = change(&call, UserChange::Enable).await?;
+    let done = apply_user_change(&call, UserChange::Enable).await?;
     let published = call.app.handle.published();
     let guests_may = |access| published.view.auth().permits_guest(b"/", access);
     if guests_may(Access::Read) || guests_may(Access::Write) {
@@ -48,7 +48,7 @@ pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
 }
 
 pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
-    change(&call, UserChange::Disable).await
+    apply_user_change(&call, UserChange::Disable).await
 }
 
 /// Needs no credentials, as in v2, because clients use it to find out whether to log in.
@@ -65,43 +65,43 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, R
 pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<Done, RpcFailure> {
     let hash = match request.options {
         Some(options) if options.no_password => NO_PASSWORD.to_owned(),
-        Some(_) | None => hash(&call, request.password).await?,
+        Some(_) | None => hash_password(&call, request.password).await?,
     };
     let name = request.name;
-    change(&call, UserChange::AddUser { name, hash }).await
+    apply_user_change(&call, UserChange::AddUser { name, hash }).await
 }
 
 pub(super) async fn change_password(call: Call, request: Credentials) -> Result<Done, RpcFailure> {
-    let (name, hash) = (request.name, hash(&call, request.password).await?);
-    change(&call, UserChange::ChangePassword { name, hash }).await
+    let (name, hash) = (request.name, hash_password(&call, request.password).await?);
+    apply_user_change(&call, UserChange::ChangePassword { name, hash }).await
 }
 
 pub(super) async fn delete_user(call: Call, request: Name) -> Result<Done, RpcFailure> {
-    change(&call, UserChange::DeleteUser(request.name)).await
+    apply_user_change(&call, UserChange::DeleteUser(request.name)).await
 }
 
 pub(super) async fn grant_role(call: Call, request: AuthUserGrantRoleRequest) -> Result<Done, RpcFailure> {
     let AuthUserGrantRoleRequest { user, role } = request;
-    change(&call, UserChange::GrantRole { user, role }).await
+    apply_user_change(&call, UserChange::GrantRole { user, role }).await
 }
 
 pub(super) async fn revoke_role(call: Call, request: AuthUserRevokeRoleRequest) -> Result<Done, RpcFailure> {
     let AuthUserRevokeRoleRequest { name: user, role } = request;
-    change(&call, UserChange::RevokeRole { user, role }).await
+    apply_user_change(&call, UserChange::RevokeRole { user, role }).await
 }
 
 pub(super) async fn add_role(call: Call, request: Name) -> Result<Done, RpcFailure> {
-    change(&call, UserChange::AddRole(request.name)).await
+    apply_user_change(&call, UserChange::AddRole(request.name)).await
 }
 
 pub(super) async fn delete_role(call: Call, request: RoleName) -> Result<Done, RpcFailure> {
-    change(&call, UserChange::DeleteRole(request.role)).await
+    apply_user_change(&call, UserChange::DeleteRole(request.role)).await
 }
 
 pub(super) async fn grant_permission(call: Call, request: AuthRoleGrantPermissionRequest) -> Result<Done, RpcFailure> {
     let permission = request.perm.filter(|perm| PermissionType::of(perm.perm_type).is_some());
     let permission = permission.ok_or(Error::PermissionNotGiven)?;
-    change(&call, UserChange::GrantPermission(request.name, permission)).await
+    apply_user_change(&call, UserChange::GrantPermission(request.name, permission)).await
 }
 
 pub(super) async fn revoke_permission(
@@ -113,12 +113,12 @@ pub(super) async fn revoke_permission(
         key: request.key,
         range_end: request.range_end,
     };
-    change(&call, UserChange::RevokePermission(request.role, range)).await
+    apply_user_change(&call, UserChange::RevokePermission(request.role, range)).await
 }
 
 /// A user may read its own roles.
 pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesResponse, RpcFailure> {
-    let (caller, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
+    let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     let users = published.view.auth();
     if caller.name() != Some(&name) {
         users.caller_permissions(&caller)?.check_root()?;
@@ -136,7 +136,7 @@ pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesRes
 
 /// A user may read the permissions of its own roles.
 pub(super) async fn get_role(call: Call, RoleName { role }: RoleName) -> Result<AuthRoleGetResponse, RpcFailure> {
-    let (caller, published) = call.read(ReadConsistency::Linearizable, any_user).await?;
+    let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     let users = published.view.auth();
     let user = caller.name().and_then(|name| users.user(name));
     if !user.is_some_and(|user| user.has_role(&role)) {
@@ -149,7 +149,7 @@ pub(super) async fn get_role(call: Call, RoleName { role }: RoleName) -> Result<
 }
 
 pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListResponse, RpcFailure> {
-    let (_, published) = call.read(ReadConsistency::Linearizable, root).await?;
+    let (_, published) = call.read(ReadConsistency::Linearizable, require_root).await?;
     Ok(AuthUserListResponse {
         header: call.header(),
         users: published.view.auth().users().map(|user| user.name.clone()).collect(),
@@ -157,7 +157,7 @@ pub(super) async fn list_users(call: Call, _: Empty) -> Result<AuthUserListRespo
 }
 
 pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, RpcFailure> {
-    let (_, published) = call.read(ReadConsistency::Linearizable, root).await?;
+    let (_, published) = call.read(ReadConsistency::Linearizable, require_root).await?;
     Ok(RolesResponse {
         header: call.header(),
         roles: published
@@ -170,13 +170,13 @@ pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, Rp
     })
 }
 
-async fn change(call: &Call, change: UserChange) -> Result<Done, RpcFailure> {
+async fn apply_user_change(call: &Call, change: UserChange) -> Result<Done, RpcFailure> {
     call.admin_write(V3Write::Users(change)).await
 }
 
 /// Password hashing is deliberately slow, so check for root first.
-async fn hash(call: &Call, password: String) -> Result<String, RpcFailure> {
-    call.authorize(root).await?;
+async fn hash_password(call: &Call, password: String) -> Result<String, RpcFailure> {
+    call.authorize(require_root).await?;
     if password.len() > MAX_PASSWORD_BYTES {
         return Err(Error::PasswordTooLong.into());
     }

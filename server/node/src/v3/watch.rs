@@ -5,7 +5,7 @@ use super::call::Call;
 use super::failure::RpcFailure;
 use super::inbound::Inbound;
 use super::outbound::{Encoding, Reply};
-use crate::budget::Charge;
+use crate::budget::MemoryGuard;
 use crate::metrics::Metrics;
 use crate::v3_shared::WatchNotifier;
 use berth_etcd3::watch::{Filter, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -58,7 +58,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
     let watches = WatchStream {
         call: Arc::clone(&call),
         inbound: Some(inbound),
-        buffer: call.account().charge(0),
+        buffer: call.account().track_memory(0),
         notifier: Arc::default(),
         open: BTreeMap::new(),
         next_id: 0,
@@ -76,7 +76,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
 
 struct Watch {
     slot: WatchSlot,
-    _charge: Charge,
+    _charge: MemoryGuard,
     interest: WatchSpec,
     caller: Caller,
     with_previous: bool,
@@ -102,7 +102,7 @@ enum QueuedResponse {
 impl QueuedResponse {
     /// A conservative estimate of the encoded length.
     fn bytes(&self, encoding: Encoding) -> usize {
-        encoding.estimate(match self {
+        encoding.estimate_encoded_len(match self {
             QueuedResponse::Control(control) => control.encoded_len(),
             QueuedResponse::Events { batch, .. } if batch.bytes <= MAX_RESPONSE_BYTES => {
                 usize::try_from(batch.bytes).unwrap_or(0)
@@ -139,7 +139,7 @@ struct WatchStream {
     call: Arc<Call>,
     /// `None` after the client half-closes the stream; its watches continue.
     inbound: Option<Inbound>,
-    buffer: Charge,
+    buffer: MemoryGuard,
     notifier: Arc<WatchNotifier>,
     open: BTreeMap<i64, Watch>,
     next_id: i64,
@@ -187,7 +187,7 @@ impl WatchStream {
         let reservation = match account.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                let _lists = account.charge(self.responses.iter().map(QueuedResponse::own_bytes).sum());
+                let _lists = account.track_memory(self.responses.iter().map(QueuedResponse::own_bytes).sum());
                 account.reserve(bytes).await
             }
         };
@@ -237,7 +237,7 @@ impl WatchStream {
             .call
             .authorize(may_read)
             .await
-            .map_err(|failure| reason(&failure))?;
+            .map_err(|failure| format_cancel_reason(&failure))?;
         if interest.span().is_empty() {
             return Err("mvcc: watcher range is empty".to_owned());
         }
@@ -249,14 +249,14 @@ impl WatchStream {
             interest.start = revision + 1;
         }
         let id = if request.watch_id == 0 {
-            self.free_id()
+            self.next_unused_watch_id()
         } else {
             request.watch_id
         };
         let slot = {
             let mut watches = self.call.shared().v3.watches();
             if watches.count() >= MAX_WATCHES || interest.is_range() && watches.range_count() >= MAX_RANGES {
-                return Err(reason(&Error::TooManyRequests.into()));
+                return Err(format_cancel_reason(&Error::TooManyRequests.into()));
             }
             watches.open(interest.clone(), (Arc::clone(&self.notifier), id))
         };
@@ -265,7 +265,7 @@ impl WatchStream {
             _charge: self
                 .call
                 .account()
-                .charge(WATCH_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
+                .track_memory(WATCH_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
             slot,
             interest,
             caller,
@@ -281,7 +281,7 @@ impl WatchStream {
         Ok(())
     }
 
-    fn free_id(&mut self) -> i64 {
+    fn next_unused_watch_id(&mut self) -> i64 {
         while self.open.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -335,7 +335,7 @@ impl WatchStream {
         for (id, error) in denied.collect::<Vec<_>>() {
             self.responses
                 .retain(|response| !matches!(response, QueuedResponse::Events { id: of, .. } if *of == id));
-            self.cancel(id, reason(&error.into()));
+            self.cancel(id, format_cancel_reason(&error.into()));
         }
     }
 
@@ -393,7 +393,10 @@ impl WatchStream {
         {
             self.responses.pop_back();
             let text = format!("the events of one revision have more than {} MiB", limit >> 20);
-            self.cancel(id, reason(&RpcFailure::new(Code::ResourceExhausted, text)));
+            self.cancel(
+                id,
+                format_cancel_reason(&RpcFailure::new(Code::ResourceExhausted, text)),
+            );
         }
     }
 
@@ -471,10 +474,10 @@ impl Drop for WatchStream {
 }
 
 /// Formats an error as grpc-go does, since clients match on a watch's cancel reason.
-fn reason(failure: &RpcFailure) -> String {
+fn format_cancel_reason(failure: &RpcFailure) -> String {
     let code = usize::try_from(failure.code)
         .ok()
-        .and_then(|code| crate::v3_shared::CODES.get(code));
+        .and_then(|code| crate::v3_shared::GRPC_CODE_NAMES.get(code));
     format!(
         "rpc error: code = {} desc = {}",
         code.unwrap_or(&"Unknown"),

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
 /// gRPC status code names as in etcd's metrics, indexed by code.
-pub(crate) const CODES: [&str; 17] = [
+pub(crate) const GRPC_CODE_NAMES: [&str; 17] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -46,5 +46,5 @@ pub(crate) struct CallCounts {
     pub(crate) kind: &'static str,
     pub(crate) started: AtomicU64,
     /// Completed calls by gRPC status code.
-    pub(crate) handled: [AtomicU64; CODES.len()],
+    pub(crate) handled: [AtomicU64; GRPC_CODE_NAMES.len()],
 }

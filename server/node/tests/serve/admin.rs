@@ -4,16 +4,16 @@ use crate::client::{HttpResponse, Server};
 use berth_node::{LogLevel, SetLogLevel};
 use std::sync::{Arc, Mutex};
 
-fn with_headers(server: &Server, request: &str, headers: &str, body: &str) -> HttpResponse {
+fn request_with_headers(server: &Server, request: &str, headers: &str, body: &str) -> HttpResponse {
     let mut client = server.client();
     let length = body.len();
     let head = format!("{request} HTTP/1.1\r\nHost: test\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
     client.send(head.as_bytes());
-    client.response(request.starts_with("HEAD"))
+    client.read_response(request.starts_with("HEAD"))
 }
 
 /// The value of a sample on the metrics page, by its exact name and labels.
-fn sample(page: &str, name: &str) -> f64 {
+fn metric_value(page: &str, name: &str) -> f64 {
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.unwrap_or_else(|| panic!("{name} is missing in\n{page}"))
         .parse()
@@ -28,7 +28,7 @@ fn metrics_use_etcd_names() {
     server.request("GET", "/v2/keys/k", "");
     let mut watch = server.client();
     watch.send(b"GET /v2/keys/k?wait=true HTTP/1.1\r\nHost: test\r\n\r\n");
-    watch.head();
+    watch.read_headers();
     let page = server.request("POST", "/metrics", "").body;
     for (name, min, max) in [
         ("etcd_server_has_leader", 1.0, 1.0),
@@ -62,7 +62,7 @@ fn metrics_use_etcd_names() {
         ("process_start_time_seconds", 1.7e9, 1e10),
         ("berth_store_watchers", 1.0, 1.0),
     ] {
-        let value = sample(&page, name);
+        let value = metric_value(&page, name);
         assert!((min..=max).contains(&value), "{name} {value}");
     }
     let names: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
@@ -90,14 +90,14 @@ fn debug_vars_report_process_and_raft_state() {
 fn log_level_endpoint_invokes_callback() {
     let levels = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&levels);
-    let server = Server::with(|config| {
+    let server = Server::start_with_config(|config| {
         config.set_log_level = Some(SetLogLevel::new(move |level| {
             recorded.lock().unwrap().push(level);
             level != LogLevel::Trace
         }));
     });
     let put = |document: &str| {
-        let response = with_headers(&server, "PUT /config/local/log", "", document);
+        let response = request_with_headers(&server, "PUT /config/local/log", "", document);
         (response.status, response.body)
     };
     assert_eq!(put("{\"Level\":\"DEBUG\"}"), (204, String::new()));
@@ -115,7 +115,7 @@ fn log_level_endpoint_invokes_callback() {
     );
     assert_eq!(server.request("GET", "/config/local/log", "").status, 405);
     let other = Server::start();
-    let rejected = with_headers(&other, "PUT /config/local/log", "", "{\"Level\":\"DEBUG\"}");
+    let rejected = request_with_headers(&other, "PUT /config/local/log", "", "{\"Level\":\"DEBUG\"}");
     assert_eq!(rejected.status, 501);
 }
 
@@ -137,7 +137,7 @@ fn cors_headers_are_set_on_all_responses_for_allowed_origins() {
     ];
     let server = |origins: &[&str]| {
         let origins = origins.iter().map(|origin| (*origin).to_owned()).collect();
-        Server::with(|config| config.cors = origins)
+        Server::start_with_config(|config| config.cors = origins)
     };
     let cors_headers = |response: &HttpResponse| {
         [
@@ -166,7 +166,7 @@ fn cors_headers_are_set_on_all_responses_for_allowed_origins() {
             (&any, "Origin: http://c\r\n", allowed("*")),
             (&any, "", allowed("*")),
         ] {
-            let response = with_headers(server, request, origin, "");
+            let response = request_with_headers(server, request, origin, "");
             assert!(
                 response.status == status || (request.starts_with("PUT") && response.status == 200),
                 "{request}: {response:?}"

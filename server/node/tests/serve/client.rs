@@ -35,10 +35,10 @@ pub(crate) fn runtime() -> Runtime {
 
 impl Server {
     pub(crate) fn start() -> Server {
-        Server::with(|_| {})
+        Server::start_with_config(|_| {})
     }
 
-    pub(crate) fn with(change: impl FnOnce(&mut NodeConfig)) -> Server {
+    pub(crate) fn start_with_config(change: impl FnOnce(&mut NodeConfig)) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path());
         change(&mut config);
@@ -129,16 +129,16 @@ impl Client {
         let length = form.len();
         let head = format!("{method} {target} HTTP/1.1\r\nHost: test\r\n{kind}Content-Length: {length}\r\n\r\n");
         self.send((head + form).as_bytes());
-        self.response(method == "HEAD")
+        self.read_response(method == "HEAD")
     }
 
-    pub(crate) fn response(&mut self, head_only: bool) -> HttpResponse {
-        let mut response = self.head();
+    pub(crate) fn read_response(&mut self, head_only: bool) -> HttpResponse {
+        let mut response = self.read_headers();
         if head_only {
             return response;
         }
         if response.header("Transfer-Encoding") == Some("chunked") {
-            while let Some(chunk) = self.chunk() {
+            while let Some(chunk) = self.read_chunk() {
                 response.body.push_str(&chunk);
             }
             return response;
@@ -152,7 +152,7 @@ impl Client {
         response
     }
 
-    pub(crate) fn head(&mut self) -> HttpResponse {
+    pub(crate) fn read_headers(&mut self) -> HttpResponse {
         let mut head = String::new();
         loop {
             let mut line = String::new();
@@ -172,7 +172,7 @@ impl Client {
     }
 
     /// The next chunk; `None` at the end of the body.
-    pub(crate) fn chunk(&mut self) -> Option<String> {
+    pub(crate) fn read_chunk(&mut self) -> Option<String> {
         let mut size = String::new();
         self.reader.read_line(&mut size).unwrap();
         let size = usize::from_str_radix(size.trim(), 16).unwrap_or_else(|_| panic!("not a chunk: {size:?}"));
@@ -182,8 +182,8 @@ impl Client {
         (size > 0).then(|| String::from_utf8(data).unwrap())
     }
 
-    pub(crate) fn event(&mut self) -> Option<serde_json::Value> {
-        self.chunk().map(|line| serde_json::from_str(&line).unwrap())
+    pub(crate) fn read_event(&mut self) -> Option<serde_json::Value> {
+        self.read_chunk().map(|line| serde_json::from_str(&line).unwrap())
     }
 
     /// Reads all complete events until the connection is closed or reset.

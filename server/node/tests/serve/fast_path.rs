@@ -53,7 +53,7 @@ fn fast_path_and_hyper_responses_match() {
         let responses = requests.each_ref().map(|(method, target, form)| {
             let mut client = server.client();
             client.send(request(method, target, extra, form).as_bytes());
-            let response = client.response(false);
+            let response = client.read_response(false);
             let lines = stable_headers(&response).into_iter();
             // Timestamps omit trailing zeros, so `Content-Length` varies between runs.
             let timed = response.body.contains("\"expiration\"");
@@ -73,8 +73,8 @@ fn fast_path_and_hyper_responses_match() {
     }
 }
 
-fn statuses(client: &mut Client, count: usize) -> Vec<u16> {
-    (0..count).map(|_| client.response(false).status).collect()
+fn read_statuses(client: &mut Client, count: usize) -> Vec<u16> {
+    (0..count).map(|_| client.read_response(false).status).collect()
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn pipelined_responses_arrive_in_order() {
     ]
     .concat();
     client.send(pipeline.as_bytes());
-    assert_eq!(statuses(&mut client, 6), [404, 201, 200, 200, 200, 200]);
+    assert_eq!(read_statuses(&mut client, 6), [404, 201, 200, 200, 200, 200]);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn request_may_arrive_byte_by_byte() {
     for byte in whole.as_bytes().chunks(1) {
         client.send(byte);
     }
-    assert_eq!(client.response(false).json()["node"]["value"], "pieces");
+    assert_eq!(client.read_response(false).json()["node"]["value"], "pieces");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn connection_is_reusable_after_long_poll() {
     client.send(next.as_bytes());
     assert_eq!(server.request("PUT", "/v2/keys/w", "value=1").status, 201);
     assert_eq!(server.request("PUT", "/v2/keys/w", "value=2").status, 200);
-    let event = client.response(false);
+    let event = client.read_response(false);
     assert!(event.body.contains("\"value\":\"2\""), "{event:?}");
-    assert_eq!(client.response(false).json()["node"]["value"], "2");
+    assert_eq!(client.read_response(false).json()["node"]["value"], "2");
 }

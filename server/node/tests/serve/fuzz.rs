@@ -106,7 +106,7 @@ const VALUES: &[&str] = &[
     "maybe",
 ];
 
-fn fields(rng: &mut Noise) -> String {
+fn random_form_fields(rng: &mut Noise) -> String {
     let fields = (0..rng.below(5)).map(|_| format!("{}={}", rng.pick(NAMES), rng.pick(VALUES)));
     fields.collect::<Vec<_>>().join("&")
 }
@@ -119,11 +119,15 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
     } else {
         format!("/v2/keys{}", rng.pick(PATHS))
     };
-    let query = fields(rng);
+    let query = random_form_fields(rng);
     // Send a body only if the server will read it, so that the connection stays usable.
     let is_unclean = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
     let sends_form = path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
-    let form = if sends_form { fields(rng) } else { String::new() };
+    let form = if sends_form {
+        random_form_fields(rng)
+    } else {
+        String::new()
+    };
     let kinds = ["", "text/plain; a=\"b", "x"];
     let form_kind = "application/x-www-form-urlencoded";
     let kind = if sends_form { form_kind } else { *rng.pick(&kinds) };
@@ -165,7 +169,7 @@ fn send_batches(address: SocketAddr, number: u64) -> BTreeMap<u16, u64> {
                 round: round as u64,
                 input: request.as_bytes(),
             };
-            let response = client.response(*head_only);
+            let response = client.read_response(*head_only);
             check(&response, request);
             *statuses.entry(response.status).or_default() += 1;
         }

@@ -27,7 +27,7 @@ async fn send_ranges(server: &Server, calls: usize) -> (Vec<ResponseFuture>, Joi
     (responses, connection)
 }
 
-async fn length(response: ResponseFuture) -> usize {
+async fn read_body_length(response: ResponseFuture) -> usize {
     let (mut body, mut bytes) = (response.await.unwrap().into_body(), 0);
     while let Some(data) = body.data().await {
         let count = data.unwrap().len();
@@ -39,7 +39,7 @@ async fn length(response: ResponseFuture) -> usize {
 
 #[test]
 fn longest_stalled_connection_is_evicted() {
-    let server = Server::with(|config| config.clients.memory = 256 << 20);
+    let server = Server::start_with_config(|config| config.clients.memory = 256 << 20);
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
     assert_eq!(server.request("POST", "/v3/kv/put", &put).status, 200);
     runtime().block_on(async {
@@ -65,7 +65,7 @@ fn longest_stalled_connection_is_evicted() {
                 .await
                 .expect("the first connection is closed"),
         );
-        let lengths = futures_util::future::join_all(responses.into_iter().map(length));
+        let lengths = futures_util::future::join_all(responses.into_iter().map(read_body_length));
         let lengths = tokio::time::timeout(TIMEOUT, lengths).await.unwrap();
         assert!(lengths.iter().all(|length| *length > 1_050_000), "{lengths:?}");
     });

@@ -152,13 +152,13 @@ fn body_is_parsed_only_with_form_content_type() {
     client.send(
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/json\r\nContent-Length: 7\r\n\r\nvalue=x",
     );
-    assert_eq!(client.response(false).json()["node"]["value"], "");
+    assert_eq!(client.read_response(false).json()["node"]["value"], "");
     client.send(b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\n\r\n");
-    assert_eq!(client.response(false).json()["node"]["value"], "");
+    assert_eq!(client.read_response(false).json()["node"]["value"], "");
     client.send(
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded; =\r\nContent-Length: 7\r\n\r\nvalue=x",
     );
-    let rejected = client.response(false);
+    let rejected = client.read_response(false);
     assert_eq!(
         (rejected.status, rejected.json()["errorCode"].as_u64()),
         (400, Some(210))
@@ -168,7 +168,7 @@ fn body_is_parsed_only_with_form_content_type() {
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: APPLICATION/x-www-form-urlencoded; charset=utf-8\r\n\
           Transfer-Encoding: chunked\r\n\r\n6\r\nvalue=\r\n4\r\nab%2\r\n1\r\n0\r\n0\r\n\r\n",
     );
-    assert_eq!(client.response(false).json()["node"]["value"], "ab ");
+    assert_eq!(client.read_response(false).json()["node"]["value"], "ab ");
 }
 
 #[test]

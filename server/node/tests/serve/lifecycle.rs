@@ -5,7 +5,7 @@ use berth_node::{DiskError, Node, NodeError};
 
 #[test]
 fn acknowledged_writes_survive_restart() {
-    let server = Server::with(|config| config.snapshot_count = 50);
+    let server = Server::start_with_config(|config| config.snapshot_count = 50);
     let mut client = server.client();
     for number in 0..120 {
         client.request("PUT", &format!("/v2/keys/k{number}"), &format!("value={number}"));
@@ -73,12 +73,12 @@ fn shutdown_does_not_wait_for_watchers() {
     let mut server = Server::start();
     let mut poll = server.client();
     poll.send(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: t\r\n\r\n");
-    poll.head();
+    poll.read_headers();
     let mut idle = server.client();
     idle.request("GET", "/v2/keys", "");
     let address = server.address();
     let shutdown = server.start_shutdown();
-    assert!(poll.event().is_none(), "the watch ends without an event");
+    assert!(poll.read_event().is_none(), "the watch ends without an event");
     assert!(poll.is_closed_within(TIMEOUT) && idle.is_closed_within(TIMEOUT));
     wait_until("shutdown", || shutdown.is_finished().then_some(()));
     assert!(std::net::TcpStream::connect(address).is_err());
@@ -86,7 +86,7 @@ fn shutdown_does_not_wait_for_watchers() {
 
 #[test]
 fn serves_multiple_addresses_and_peer_port_rejects_clients() {
-    let server = Server::with(|config| {
+    let server = Server::start_with_config(|config| {
         config.client_listen = ["127.0.0.1:0", "[::1]:0"].map(|text| text.parse().unwrap()).to_vec();
         config.peer_listen = vec!["127.0.0.1:0".parse().unwrap()];
     });

@@ -36,13 +36,17 @@ fn form_limit_is_one_and_a_half_mib() {
         chunked.send(format!("40000\r\n{}\r\n", "x".repeat(0x40000)).as_bytes());
     }
     chunked.send(b"0\r\n\r\n");
-    assert_eq!(chunked.response(false).status, 413);
+    assert_eq!(chunked.read_response(false).status, 413);
     let mut expecting = server.client();
     expecting.send(
         b"PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded\r\n\
           Content-Length: 99999999\r\nExpect: 100-continue\r\n\r\n",
     );
-    assert_eq!(expecting.response(false).status, 413, "rejected without 100 Continue");
+    assert_eq!(
+        expecting.read_response(false).status,
+        413,
+        "rejected without 100 Continue"
+    );
 }
 
 #[test]
@@ -63,7 +67,7 @@ fn client_sending_oversized_body_still_receives_413() {
     for _ in 0..megabytes {
         client.send(&chunk);
     }
-    assert_eq!(client.response(false).status, 413);
+    assert_eq!(client.read_response(false).status, 413);
     assert_eq!(
         client.request("GET", "/v2/keys", "").status,
         200,
@@ -91,7 +95,7 @@ fn listings_of_any_size_are_complete() {
     let request = "GET /v2/keys/d HTTP/1.1\r\nHost: t\r\n\r\n";
     client.send(request.repeat(2).as_bytes());
     for _ in 0..2 {
-        let listed = client.response(false).json();
+        let listed = client.read_response(false).json();
         assert_eq!(listed["node"]["nodes"].as_array().unwrap().len(), 259);
     }
 }
@@ -118,7 +122,7 @@ fn header_limit_is_40_kib() {
             "y".repeat(bytes)
         );
         client.send(head.as_bytes());
-        client.response(false).status
+        client.read_response(false).status
     };
     assert_eq!(status_for(30 << 10), 200);
     assert_eq!(status_for(50 << 10), 431);
@@ -160,6 +164,6 @@ fn pipelined_responses_arrive_in_order() {
         b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\n\
           DELETE /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\n",
     );
-    let statuses: Vec<u16> = (0..4).map(|_| client.response(false).status).collect();
+    let statuses: Vec<u16> = (0..4).map(|_| client.read_response(false).status).collect();
     assert_eq!(statuses, [201, 200, 200, 404]);
 }

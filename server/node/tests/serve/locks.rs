@@ -22,7 +22,7 @@ fn acquired_index(response: &HttpResponse) -> u64 {
 }
 
 /// Opens a connection that waits for the lock, and returns once it is queued.
-fn waiter(server: &Server, form: &str) -> Client {
+fn start_lock_waiter(server: &Server, form: &str) -> Client {
     let before = queue_indexes(server, "l").len();
     let mut client = server.client();
     let head = format!("POST {LOCK}?{form} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n");
@@ -87,7 +87,7 @@ fn lock_is_acquired_renewed_and_released() {
 fn waiters_acquire_lock_in_fifo_order() {
     let server = Server::start();
     let mut holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    let mut waiters: Vec<Client> = (0..5).map(|_| waiter(&server, "ttl=100")).collect();
+    let mut waiters: Vec<Client> = (0..5).map(|_| start_lock_waiter(&server, "ttl=100")).collect();
     let order = queue_indexes(&server, "l");
     assert_eq!(order.len(), 6);
     for (at, client) in waiters.iter_mut().enumerate() {
@@ -98,7 +98,7 @@ fn waiters_acquire_lock_in_fifo_order() {
             server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
             200
         );
-        holder = acquired_index(&client.response(false));
+        holder = acquired_index(&client.read_response(false));
     }
     assert_eq!(queue_indexes(&server, "l"), [order[5]]);
 }
@@ -107,8 +107,8 @@ fn waiters_acquire_lock_in_fifo_order() {
 fn disconnected_waiter_leaves_queue() {
     let server = Server::start();
     let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    let first = waiter(&server, "ttl=100");
-    let mut second = waiter(&server, "ttl=100");
+    let first = start_lock_waiter(&server, "ttl=100");
+    let mut second = start_lock_waiter(&server, "ttl=100");
     drop(first);
     wait_until("removal of the queue entry", || {
         (queue_indexes(&server, "l").len() == 2).then_some(())
@@ -117,7 +117,7 @@ fn disconnected_waiter_leaves_queue() {
         server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
         200
     );
-    let next = acquired_index(&second.response(false));
+    let next = acquired_index(&second.read_response(false));
     // An acquired lock survives its holder's disconnect.
     drop(second);
     assert_eq!(
@@ -130,7 +130,7 @@ fn disconnected_waiter_leaves_queue() {
 fn queue_entry_is_renewed_while_waiting() {
     let server = Server::start();
     let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    let mut client = waiter(&server, "ttl=1&value=patient");
+    let mut client = start_lock_waiter(&server, "ttl=1&value=patient");
     let started = Instant::now();
     // Wait more than two TTLs; without renewals the entry would have expired.
     wait_until("two TTLs to pass", || {
@@ -141,7 +141,7 @@ fn queue_entry_is_renewed_while_waiting() {
         server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
         200
     );
-    acquired_index(&client.response(false));
+    acquired_index(&client.read_response(false));
     wait_until("lock expiry", || queue_indexes(&server, "l").is_empty().then_some(()));
 }
 
@@ -165,13 +165,13 @@ fn timeout_removes_queue_entry() {
 fn waiter_gets_error_when_its_entry_is_deleted() {
     let server = Server::start();
     let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    let mut client = waiter(&server, "ttl=1");
+    let mut client = start_lock_waiter(&server, "ttl=1");
     let entry = queue_indexes(&server, "l")[1];
     assert_eq!(
         server.request("DELETE", &format!("{LOCK}?index={entry}"), "").status,
         200
     );
-    let response = client.response(false);
+    let response = client.read_response(false);
     assert_eq!(response.status, 500);
     assert!(
         response.body.starts_with("100: Key not found (/_etcd/mod/lock/l/"),
@@ -185,10 +185,10 @@ fn waiter_gets_error_when_its_entry_is_deleted() {
 fn shutdown_fails_pending_lock_requests() {
     let mut server = Server::start();
     acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    let mut client = waiter(&server, "ttl=100");
+    let mut client = start_lock_waiter(&server, "ttl=100");
     let started = Instant::now();
     server.start_shutdown();
-    assert_eq!(client.response(false).status, 500);
+    assert_eq!(client.read_response(false).status, 500);
     assert!(started.elapsed() < Duration::from_secs(4), "before the drain timeout");
 }
 
@@ -267,7 +267,7 @@ fn leader_holds_leadership_until_it_resigns() {
     });
     assert_eq!(server.request("GET", &leader, "").body, "one");
     assert_eq!(server.request("DELETE", &format!("{leader}?name=one"), "").status, 200);
-    assert!(acquired_index(&client.response(false)) > first);
+    assert!(acquired_index(&client.read_response(false)) > first);
     assert_eq!(server.request("GET", &leader, "").body, "two");
     assert_eq!(
         server.request("GET", "/mod/v2/lock/team/a%20b?field=value", "").body,

@@ -4,7 +4,9 @@ use crate::client::Server;
 
 #[test]
 fn routes_return_expected_status_and_body() {
-    let server = Server::with(|config| config.advertise_client_urls = vec!["http://b:1".into(), "http://a:1".into()]);
+    let server = Server::start_with_config(|config| {
+        config.advertise_client_urls = vec!["http://b:1".into(), "http://a:1".into()]
+    });
     let mut client = server.client();
     for (request, status, body) in [
         ("GET /", 404, "404 page not found\n"),

@@ -13,17 +13,17 @@ fn long_poll_sends_headers_immediately_then_one_event() {
     let server = Server::start();
     server.request("PUT", "/v2/keys/before", "value=1");
     let mut poll = watch(&server, "/v2/keys/w?wait=true");
-    let head = poll.head();
+    let head = poll.read_headers();
     assert_eq!((head.status, head.header("X-Etcd-Index")), (200, Some("4")));
     server.request("PUT", "/v2/keys/other", "value=1");
     server.request("PUT", "/v2/keys/w", "value=seen");
     server.request("PUT", "/v2/keys/w", "value=unseen");
-    let event = poll.event().unwrap();
+    let event = poll.read_event().unwrap();
     assert_eq!(
         (event["node"]["value"].as_str(), event["node"]["modifiedIndex"].as_u64()),
         (Some("seen"), Some(6))
     );
-    assert!(poll.event().is_none());
+    assert!(poll.read_event().is_none());
     let again = poll.request("GET", "/v2/keys/w", "");
     assert_eq!(again.json()["node"]["value"], "unseen", "the connection is reusable");
 }
@@ -35,11 +35,16 @@ fn stream_replays_history_then_live_events() {
         server.request("PUT", "/v2/keys/k", &format!("value={number}"));
     }
     let mut stream = watch(&server, "/v2/keys/k?wait=true&stream=true&waitIndex=5");
-    assert_eq!(stream.head().status, 200);
+    assert_eq!(stream.read_headers().status, 200);
     server.request("PUT", "/v2/keys/k", "value=301");
     let mut seen = Vec::new();
     while seen.last().is_none_or(|value| value != "301") {
-        seen.push(stream.event().unwrap()["node"]["value"].as_str().unwrap().to_owned());
+        seen.push(
+            stream.read_event().unwrap()["node"]["value"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        );
     }
     assert_eq!(
         seen,
@@ -55,22 +60,22 @@ fn idle_watch_receives_progress_notifications() {
         |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
     let mut poll = watch(&server, "/v2/keys/w?wait=true&progress=1");
     let mut stream = watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
-    assert_eq!((poll.head().status, stream.head().status), (200, 200));
+    assert_eq!((poll.read_headers().status, stream.read_headers().status), (200, 200));
     assert_eq!(poll.remaining_events(), [progress(&written["node"]["modifiedIndex"])]);
     let seen = poll.request("PUT", "/v2/keys/w", "value=seen").json();
     let written = server.request("PUT", "/v2/keys/other", "value=2").json();
     let last = progress(&written["node"]["modifiedIndex"]);
-    let before = std::iter::from_fn(|| stream.event()).take_while(|event| *event != last);
+    let before = std::iter::from_fn(|| stream.read_event()).take_while(|event| *event != last);
     let events: Vec<_> = before.filter(|event| event["action"] != "progress").collect();
     assert_eq!(events, [seen]);
-    assert_eq!(stream.event(), Some(last), "progress notifications repeat");
+    assert_eq!(stream.read_event(), Some(last), "progress notifications repeat");
 }
 
 #[test]
 fn recursive_watch_receives_descendant_events() {
     let server = Server::start();
     let mut stream = watch(&server, "/v2/keys/a?wait=true&recursive=true&stream=true");
-    stream.head();
+    stream.read_headers();
     for (method, target, form) in [
         ("PUT", "/v2/keys/ab", "value=1"),
         ("PUT", "/v2/keys/a/_hidden", "value=1"),
@@ -79,8 +84,8 @@ fn recursive_watch_receives_descendant_events() {
     ] {
         assert!(server.request(method, target, form).status < 300);
     }
-    assert_eq!(stream.event().unwrap()["node"]["key"], "/a/b/c");
-    let removal = stream.event().unwrap();
+    assert_eq!(stream.read_event().unwrap()["node"]["key"], "/a/b/c");
+    let removal = stream.read_event().unwrap();
     assert_eq!(
         (removal["action"].as_str(), removal["node"]["key"].as_str()),
         (Some("delete"), Some("/a"))
@@ -112,7 +117,7 @@ fn client_disconnect_closes_watch() {
     let polls: Vec<Client> = (0..10)
         .map(|number| {
             let mut poll = watch(&server, &format!("/v2/keys/quiet{number}?wait=true"));
-            poll.head();
+            poll.read_headers();
             poll
         })
         .collect();
@@ -125,7 +130,7 @@ fn client_disconnect_closes_watch() {
 fn unread_stream_is_closed() {
     let server = Server::start();
     let mut stream = watch(&server, "/v2/keys/big?wait=true&stream=true");
-    stream.head();
+    stream.read_headers();
     let form = format!("value={}", "x".repeat(1 << 18));
     let mut client = server.client();
     // Each event is 512 KiB. The slow-reader backlog holds 128 MiB, and the watch must close soon after it fills.
@@ -151,14 +156,14 @@ fn requests_can_be_pipelined_around_a_watch() {
         b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/keys/w?wait=true HTTP/1.1\r\nHost: t\r\n\r\n\
           GET /v2/keys/a HTTP/1.1\r\nHost: t\r\n\r\nGET /v2/ke",
     );
-    assert_eq!(client.response(false).status, 201);
-    assert_eq!(client.head().status, 200);
+    assert_eq!(client.read_response(false).status, 201);
+    assert_eq!(client.read_headers().status, 200);
     client.send(b"ys/none HTTP/1.1\r\nHost: t\r\n\r\n");
     server.request("PUT", "/v2/keys/w", "value=1");
-    assert_eq!(client.event().unwrap()["node"]["key"], "/w");
-    assert!(client.event().is_none());
-    assert_eq!(client.response(false).json()["node"]["value"], "1");
-    assert_eq!(client.response(false).status, 404);
+    assert_eq!(client.read_event().unwrap()["node"]["key"], "/w");
+    assert!(client.read_event().is_none());
+    assert_eq!(client.read_response(false).json()["node"]["value"], "1");
+    assert_eq!(client.read_response(false).status, 404);
 }
 
 #[test]
@@ -171,12 +176,12 @@ fn watches_work_for_old_clients_and_with_bodies() {
     ] {
         let mut client = server.client();
         client.send(request.as_bytes());
-        let head = client.head();
+        let head = client.read_headers();
         assert_eq!(head.status, 200, "{request}");
         server.request("PUT", "/v2/keys/w", "value=1");
         if head.header("Transfer-Encoding").is_some() {
-            assert_eq!(client.event().unwrap()["node"]["key"], "/w", "{request}");
-            assert!(client.event().is_none());
+            assert_eq!(client.read_event().unwrap()["node"]["key"], "/w", "{request}");
+            assert!(client.read_event().is_none());
         } else {
             let mut rest = String::new();
             std::io::Read::read_to_string(&mut client.reader, &mut rest).unwrap();

@@ -1,6 +1,6 @@
 //! Tests for each validation error, and for entry encoding round trips.
 
-use super::{ConfEntry, LeaderView, MAX_MEMBERS, check, decode, encode, leave_joint, membership_change};
+use super::{ConfEntry, LeaderView, MAX_MEMBERS, decode, encode, leave_joint, membership_change, validate_change};
 use crate::entry::Origin;
 use crate::error::ChangeError;
 use crate::members::{Change, Member, Membership};
@@ -24,7 +24,7 @@ fn validate(change: &Change, membership: &Membership, up: &[u64], caught_up: u64
         leader: 1,
         promotion_percent: 90,
     };
-    check(change, &view)
+    validate_change(change, &view)
 }
 
 fn add_learner(id: u64, url: &str) -> Change {

@@ -35,7 +35,7 @@ fn put_member(out: &mut Vec<u8>, member: &Member) {
     put_texts(out, &member.client_urls);
 }
 
-pub(super) fn membership(membership: &Membership) -> Vec<u8> {
+pub(super) fn encode_membership(membership: &Membership) -> Vec<u8> {
     let mut out = vec![VERSION, u8::from(membership.auto_leave)];
     for ids in [
         &membership.voters,
@@ -54,7 +54,7 @@ pub(super) fn membership(membership: &Membership) -> Vec<u8> {
     out
 }
 
-pub(super) fn change(change: &Change) -> Vec<u8> {
+pub(super) fn encode_change(change: &Change) -> Vec<u8> {
     let mut out = vec![VERSION];
     match change {
         Change::AddLearner(member) => {
@@ -93,90 +93,90 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    fn read_byte(&mut self) -> Option<u8> {
         self.take(1)?.first().copied()
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    fn read_u64(&mut self) -> Option<u64> {
         Some(u64::from_be_bytes(self.take(8)?.try_into().ok()?))
     }
 
-    fn count(&mut self, limit: u64) -> Option<usize> {
-        let count = self.u64().filter(|count| *count <= limit)?;
+    fn read_length(&mut self, limit: u64) -> Option<usize> {
+        let count = self.read_u64().filter(|count| *count <= limit)?;
         usize::try_from(count).ok()
     }
 
-    fn text(&mut self, limit: usize) -> Option<String> {
-        let count = self.count(limit as u64)?;
+    fn read_string(&mut self, limit: usize) -> Option<String> {
+        let count = self.read_length(limit as u64)?;
         String::from_utf8(self.take(count)?.to_vec()).ok()
     }
 
-    fn texts(&mut self) -> Option<Vec<String>> {
-        let count = self.count(MAX_URLS as u64)?;
-        (0..count).map(|_| self.text(MAX_URL_BYTES)).collect()
+    fn read_urls(&mut self) -> Option<Vec<String>> {
+        let count = self.read_length(MAX_URLS as u64)?;
+        (0..count).map(|_| self.read_string(MAX_URL_BYTES)).collect()
     }
 
-    fn ids(&mut self) -> Option<BTreeSet<u64>> {
-        let count = self.count(MAX_IDS)?;
-        let ids: BTreeSet<u64> = (0..count).map(|_| self.u64()).collect::<Option<_>>()?;
+    fn read_ids(&mut self) -> Option<BTreeSet<u64>> {
+        let count = self.read_length(MAX_IDS)?;
+        let ids: BTreeSet<u64> = (0..count).map(|_| self.read_u64()).collect::<Option<_>>()?;
         (ids.len() == count).then_some(ids)
     }
 
-    fn member(&mut self) -> Option<Member> {
+    fn read_member(&mut self) -> Option<Member> {
         Some(Member {
-            id: self.u64()?,
-            name: self.text(MAX_NAME_BYTES)?,
-            peer_urls: self.texts()?,
-            client_urls: self.texts()?,
+            id: self.read_u64()?,
+            name: self.read_string(MAX_NAME_BYTES)?,
+            peer_urls: self.read_urls()?,
+            client_urls: self.read_urls()?,
         })
     }
 
-    fn version(&mut self) -> Option<()> {
-        (self.byte()? == VERSION).then_some(())
+    fn check_version(&mut self) -> Option<()> {
+        (self.read_byte()? == VERSION).then_some(())
     }
 
-    fn end<T>(self, value: T) -> Option<T> {
+    fn require_end_of_input<T>(self, value: T) -> Option<T> {
         self.rest.is_empty().then_some(value)
     }
 }
 
 pub(super) fn read_membership(bytes: &[u8]) -> Option<Membership> {
     let mut reader = Reader { rest: bytes };
-    reader.version()?;
-    let auto_leave = match reader.byte()? {
+    reader.check_version()?;
+    let auto_leave = match reader.read_byte()? {
         0 => false,
         1 => true,
         _ => return None,
     };
     let mut membership = Membership {
         auto_leave,
-        voters: reader.ids()?,
-        learners: reader.ids()?,
-        outgoing: reader.ids()?,
-        learners_next: reader.ids()?,
-        removed: reader.ids()?,
+        voters: reader.read_ids()?,
+        learners: reader.read_ids()?,
+        outgoing: reader.read_ids()?,
+        learners_next: reader.read_ids()?,
+        removed: reader.read_ids()?,
         ..Membership::default()
     };
-    for _ in 0..reader.count(MAX_IDS)? {
-        let member = reader.member()?;
+    for _ in 0..reader.read_length(MAX_IDS)? {
+        let member = reader.read_member()?;
         membership.members.insert(member.id, member);
     }
-    reader.end(membership)
+    reader.require_end_of_input(membership)
 }
 
 pub(super) fn read_change(bytes: &[u8]) -> Option<Change> {
     let mut reader = Reader { rest: bytes };
-    reader.version()?;
-    let change = match reader.byte()? {
-        1 => Change::AddLearner(reader.member()?),
-        2 => Change::Promote { id: reader.u64()? },
-        3 => Change::Remove { id: reader.u64()? },
+    reader.check_version()?;
+    let change = match reader.read_byte()? {
+        1 => Change::AddLearner(reader.read_member()?),
+        2 => Change::Promote { id: reader.read_u64()? },
+        3 => Change::Remove { id: reader.read_u64()? },
         4 => Change::Replace {
-            old: reader.u64()?,
-            new: reader.u64()?,
+            old: reader.read_u64()?,
+            new: reader.read_u64()?,
         },
-        5 => Change::Update(reader.member()?),
+        5 => Change::Update(reader.read_member()?),
         _ => return None,
     };
-    reader.end(change)
+    reader.require_end_of_input(change)
 }

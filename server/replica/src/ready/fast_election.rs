@@ -82,7 +82,7 @@ impl Consensus {
             {
                 tracing::debug!(%error, "cannot campaign");
             }
-            self.pin_election_timeout();
+            self.set_seeded_election_timeout();
         }
         self.fast_election = Some(schedule);
     }

@@ -23,7 +23,7 @@ impl Consensus {
     }
 
     /// Checks that a membership change can be proposed now; otherwise Raft would replace it with an empty entry.
-    pub(crate) fn may_change(&self, applied: u64) -> Result<(), ChangeError> {
+    pub(crate) fn check_change_allowed(&self, applied: u64) -> Result<(), ChangeError> {
         let status = self.status(applied);
         if !self.is_leader() {
             return Err(ChangeError::NotLeader { leader: status.leader });
@@ -38,13 +38,13 @@ impl Consensus {
     }
 
     /// A member's match index, as tracked by this leader.
-    pub(crate) fn matched(&self, id: u64) -> u64 {
+    pub(crate) fn match_index(&self, id: u64) -> u64 {
         let progress = self.node.raft.prs().get(id);
         progress.map_or(0, |progress| progress.matched)
     }
 
     /// Applies a committed membership change.
-    pub(crate) fn change(&mut self, step: ConfEntry) -> Result<(), raft::Error> {
+    pub(crate) fn apply_membership_change(&mut self, step: ConfEntry) -> Result<(), raft::Error> {
         let (change, raft, before) = match step {
             ConfEntry::LeaveJoint => (None, ConfChangeV2::default(), None),
             ConfEntry::Change {
@@ -70,7 +70,7 @@ impl Consensus {
         }
         self.membership.apply_conf_state(&conf);
         self.step_down();
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
         Ok(())
     }
 
@@ -110,17 +110,18 @@ impl Consensus {
     pub(super) fn is_leaving(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
         let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);
-        self.is_leader() && (is_outgoing || raft.has_pending_conf() && self.log().removes(own, raft.raft_log.applied))
+        self.is_leader()
+            && (is_outgoing || raft.has_pending_conf() && self.log().has_removal_after(own, raft.raft_log.applied))
     }
 
     /// The other voter with the highest match index.
     pub(crate) fn most_up_to_date_voter(&self) -> Option<u64> {
         let others = self.membership.voters.iter().filter(|id| **id != self.node.raft.id);
-        others.copied().max_by_key(|id| (self.matched(*id), u64::MAX - *id))
+        others.copied().max_by_key(|id| (self.match_index(*id), u64::MAX - *id))
     }
 
     /// Starts a best-effort leadership transfer.
-    pub(crate) fn transfer(&mut self, to: Option<u64>) {
+    pub(crate) fn transfer_leadership(&mut self, to: Option<u64>) {
         let candidate = to
             .filter(|id| self.membership.voters.contains(id))
             .or(self.most_up_to_date_voter().filter(|_| to.is_none()));
@@ -128,7 +129,7 @@ impl Consensus {
             Some(next) if self.is_leader() => self.node.transfer_leader(next),
             Some(_) | None => tracing::debug!(?to, "leadership transfer skipped"),
         }
-        self.pin_election_timeout();
+        self.set_seeded_election_timeout();
     }
 }
 

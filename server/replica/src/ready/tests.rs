@@ -61,9 +61,9 @@ fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
     let max_ticks = 2 * Limits::default().election_ticks;
     (0..max_ticks).for_each(|_| consensus.tick());
     assert_eq!(consensus.status(0).role, StateRole::Follower);
-    let (meta, store) = consensus.persisted(number).expect("the snapshot is due");
+    let (meta, store) = consensus.on_persisted(number).expect("the snapshot is due");
     assert_eq!((meta.index, store.digest()), (9, Store::new().digest()));
-    consensus.applied(meta.index);
+    consensus.advance_applied(meta.index);
     (0..max_ticks).for_each(|_| consensus.tick());
     assert_eq!(consensus.status(9).role, StateRole::PreCandidate);
 }
@@ -86,11 +86,11 @@ fn append_responses(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, 
     while let Some(ready) = consensus.next_ready().expect("no fatal error") {
         answers.extend(ready.send);
         if let Some(persist) = ready.persist {
-            consensus.persisted(persist.number);
+            consensus.on_persisted(persist.number);
             answers.extend(persist.send_after);
         }
         if let Some(last) = ready.committed.last() {
-            consensus.applied(last.index);
+            consensus.advance_applied(last.index);
         }
     }
     answers

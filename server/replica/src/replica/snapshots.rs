@@ -18,11 +18,11 @@ impl Replica {
 
     /// Entry bytes applied since the in-progress snapshot started. The log cannot be compacted until it finishes.
     pub fn snapshot_backlog(&self) -> u64 {
-        self.snapshots.backlog()
+        self.snapshots.bytes_applied_during_snapshot()
     }
 
     pub(super) fn handle_snapshot(&mut self, message: Message, store: Box<Store>) {
-        let reason = self.consensus.check(&message).err();
+        let reason = self.consensus.validate_message(&message).err();
         if reason.is_some() || message.get_msg_type() != MessageType::MsgSnapshot {
             tracing::debug!(from = message.from, ?reason, "snapshot dropped");
             self.on_message_dropped(message.from, reason);
@@ -61,7 +61,7 @@ impl Replica {
         self.store = store;
         self.ticks_with_leader = TicksWithLeader::default();
         self.applied = meta.index;
-        self.consensus.applied(meta.index);
+        self.consensus.advance_applied(meta.index);
         self.snapshots.record_installed(meta.index);
         self.effects.push(Effect::Compact { through: meta.index });
         self.watches.catch_up(previous_index, &self.store, &mut self.effects);

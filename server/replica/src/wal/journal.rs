@@ -92,7 +92,7 @@ impl<F: Files> Journal<F> {
             older,
             current,
             hard_state: replay.hard_state.clone(),
-            last: replay.last(),
+            last: replay.last_index(),
             buffer: Vec::new(),
         }
     }

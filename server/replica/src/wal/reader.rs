@@ -83,7 +83,7 @@ impl<'a, F: Files> Reader<'a, F> {
         let paths = self.files.list(self.dir)?;
         let numbered = paths
             .iter()
-            .filter_map(|path| segment::number(path).map(|number| (number, path)));
+            .filter_map(|path| segment::parse_segment_number(path).map(|number| (number, path)));
         let mut before = None;
         for (number, path) in numbered {
             if before.is_some_and(|before| number != before + 1) {

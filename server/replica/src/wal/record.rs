@@ -30,7 +30,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn code(self) -> u32 {
+    fn type_code(self) -> u32 {
         match self {
             Kind::Entry => 1,
             Kind::HardState => 2,
@@ -131,7 +131,7 @@ pub fn write(out: &mut Vec<u8>, record: &Record, position: &RecordPosition) {
     let data_crc = crc32c::crc32c_append(crc32c::crc32c_append(initial, &record.data), &[0; ALIGN][..padding]);
     out.extend_from_slice(&[0; 4]);
     let flags = if position.last { FLAG_LAST } else { 0 };
-    for number in [data_crc, length, position.synced, record.kind.code(), flags] {
+    for number in [data_crc, length, position.synced, record.kind.type_code(), flags] {
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&record.index.to_le_bytes());
@@ -164,7 +164,7 @@ pub struct Header {
 
 impl Header {
     /// Parses the header at `offset`; `None` if no record starts there.
-    pub fn at(segment: &[u8], seed: u32, offset: usize) -> Option<Header> {
+    pub fn parse_at(segment: &[u8], seed: u32, offset: usize) -> Option<Header> {
         let bytes = segment.get(offset..offset.checked_add(HEADER_BYTES)?)?;
         let kind = u32_at(bytes, 16)?;
         // Zeroed space is never a record, even if the checksum matches.

@@ -31,7 +31,7 @@ pub struct LogSuffix {
 
 impl Replay {
     /// The last log index.
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         let base = self.base.map_or(0, |(index, _)| index);
         self.entries.last().map_or(base, |entry| entry.index)
     }
@@ -107,7 +107,7 @@ impl Replay {
         if self.base == Some((meta.index, meta.term)) {
             return Ok(self.split_suffix(meta.index));
         }
-        if self.last() < meta.index {
+        if self.last_index() < meta.index {
             return Ok(none);
         }
         let position = first.and_then(|first| meta.index.checked_sub(first));

@@ -23,12 +23,12 @@ impl RetainedSnapshots {
     }
 
     /// The name of a snapshot.
-    pub fn name((index, term): Position) -> String {
+    pub fn format_name((index, term): Position) -> String {
         format!("{index:016x}-{term:016x}")
     }
 
     /// Parses the log position from a snapshot name; `None` for other names.
-    pub fn position(name: &str) -> Option<Position> {
+    pub fn parse_name(name: &str) -> Option<Position> {
         let (index, term) = name.split_once('-')?;
         if index.len() != 16 || term.len() != 16 {
             return None;
@@ -63,7 +63,7 @@ impl RetainedSnapshots {
     }
 
     /// The first log index to retain: the older snapshot's index, or 0 if there is only one snapshot.
-    pub fn keep_from(&self) -> u64 {
+    pub fn first_index_to_keep(&self) -> u64 {
         let older = self.positions.len().checked_sub(RETAINED_SNAPSHOTS);
         older.map_or(0, |older| self.positions[older].0)
     }
@@ -76,23 +76,23 @@ mod tests {
     #[test]
     fn retains_two_snapshots_and_the_log_since_the_older_one() {
         let mut kept = RetainedSnapshots::new([(7, 1)]);
-        assert_eq!(kept.keep_from(), 0);
+        assert_eq!(kept.first_index_to_keep(), 0);
         assert!(kept.publish((9, 1)).is_empty());
-        assert_eq!(kept.keep_from(), 7);
+        assert_eq!(kept.first_index_to_keep(), 7);
         assert_eq!(kept.publish((12, 2)), [(7, 1)]);
         assert_eq!(kept.newest_first(), [(12, 2), (9, 1)]);
         kept.remove((12, 2));
-        assert_eq!((kept.keep_from(), kept.contains((12, 2))), (0, false));
+        assert_eq!((kept.first_index_to_keep(), kept.contains((12, 2))), (0, false));
     }
 
     #[test]
     fn snapshot_names_round_trip_and_other_names_are_rejected() {
         assert_eq!(
-            RetainedSnapshots::position(&RetainedSnapshots::name((12, 300))),
+            RetainedSnapshots::parse_name(&RetainedSnapshots::format_name((12, 300))),
             Some((12, 300))
         );
         for name in ["", "1-2", "manifest", "000000000000000g-0000000000000001"] {
-            assert_eq!(RetainedSnapshots::position(name), None, "{name}");
+            assert_eq!(RetainedSnapshots::parse_name(name), None, "{name}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub const SEGMENT_VERSION: u32 = 1;
 pub const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// Encodes a segment header. The salt is random, so a client cannot store a value that passes for a record.
-pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
+pub fn encode_segment_header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
     let mut bytes = [0; SEGMENT_HEADER_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
     bytes[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
@@ -28,7 +28,7 @@ pub fn header(number: u64, salt: u64) -> [u8; SEGMENT_HEADER_BYTES] {
 }
 
 /// The seed for the checksums of a segment's records.
-pub fn seed(header: &[u8]) -> u32 {
+pub fn checksum_seed(header: &[u8]) -> u32 {
     crc32c::crc32c(header)
 }
 
@@ -38,7 +38,7 @@ pub fn path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// Parses the segment number from a file name; `None` for other files.
-pub fn number(path: &Path) -> Option<u64> {
+pub fn parse_segment_number(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?.strip_suffix(".wal")?;
     u64::from_str_radix(name, 16)
         .ok()
@@ -71,10 +71,10 @@ pub fn check_header(path: &Path, number: u64, bytes: &[u8]) -> Result<u32, WalEr
         });
     }
     let salt = u64_at(stored, 24).unwrap_or(0);
-    if u64_at(stored, 16) != Some(number) || stored != header(number, salt) {
+    if u64_at(stored, 16) != Some(number) || stored != encode_segment_header(number, salt) {
         return Err(damaged("the header does not match this segment"));
     }
-    Ok(seed(stored))
+    Ok(checksum_seed(stored))
 }
 
 /// A record read from a segment, with its offset.
@@ -120,7 +120,7 @@ pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<Scan<'a>, Wal
     let mut batch = Vec::new();
     let mut at = SEGMENT_HEADER_BYTES;
     while !scan.sealed
-        && let Some(header) = Header::at(bytes, seed, at)
+        && let Some(header) = Header::parse_at(bytes, seed, at)
         && let Some(data) = header.data(bytes, seed, at)
     {
         let Some((kind, last)) = header.parse_kind() else {
@@ -158,7 +158,7 @@ fn check_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut Scan<'_>) -> Resu
         return Ok(());
     }
     for offset in (scan.end..bytes.len()).step_by(ALIGN) {
-        if let Some(header) = Header::at(bytes, seed, offset) {
+        if let Some(header) = Header::parse_at(bytes, seed, offset) {
             scan.used = true;
             if header.synced > scan.end && header.synced <= offset {
                 return Err(corrupt(

@@ -26,21 +26,21 @@ pub fn preallocate<F: Files>(
     bytes: u64,
 ) -> Result<SpareSegment<F::File>, F::Error> {
     let temp_path = dir.join(TEMP_SEGMENT_NAME);
-    let result = fill(files, dir, number, bytes, &temp_path);
+    let result = create_zeroed_segment(files, dir, number, bytes, &temp_path);
     if result.is_err() {
         files.remove(&temp_path)?;
     }
     result
 }
 
-fn fill<F: Files>(
+fn create_zeroed_segment<F: Files>(
     files: &F,
     dir: &Path,
     number: u64,
     bytes: u64,
     temp_path: &Path,
 ) -> Result<SpareSegment<F::File>, F::Error> {
-    let header = segment::header(number, files.salt()?);
+    let header = segment::encode_segment_header(number, files.salt()?);
     let file = files.create(temp_path)?;
     files.write_zeros(&file, temp_path, 0, bytes)?;
     files.write(&file, temp_path, &header, 0)?;
@@ -50,6 +50,6 @@ fn fill<F: Files>(
     Ok(SpareSegment {
         number,
         file,
-        seed: segment::seed(&header),
+        seed: segment::checksum_seed(&header),
     })
 }

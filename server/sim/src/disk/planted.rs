@@ -33,23 +33,23 @@ impl Disk {
         })
     }
 
-    pub(super) fn forge(&mut self, plant: PlantedBug) {
+    pub(super) fn inject_wal_reader_bug(&mut self, plant: PlantedBug) {
         if plant == PlantedBug::ChecksumUnchecked || plant == PlantedBug::TornTailAccepted {
-            self.reseal(plant == PlantedBug::ChecksumUnchecked);
+            self.rewrite_torn_batch(plant == PlantedBug::ChecksumUnchecked);
         }
     }
 
     /// Rewrites the WAL's torn last batch as a complete one, up to the first unreadable record. With
     /// `damaged`, corrupt records are included too.
-    fn reseal(&mut self, damaged: bool) {
+    fn rewrite_torn_batch(&mut self, damaged: bool) {
         let mut disk = self.files.0.borrow_mut();
         let segments: Vec<(PathBuf, Vec<u8>)> = disk
             .iter_files()
-            .filter(|(path, _)| wal::number(path).is_some())
+            .filter(|(path, _)| wal::parse_segment_number(path).is_some())
             .map(|(path, bytes)| (path.to_path_buf(), bytes.to_vec()))
             .collect();
         for (path, mut bytes) in segments {
-            let number = wal::number(&path).unwrap_or(0);
+            let number = wal::parse_segment_number(&path).unwrap_or(0);
             let Ok(seed) = wal::check_header(&path, number, &bytes) else {
                 continue;
             };
@@ -57,7 +57,7 @@ impl Disk {
                 continue;
             };
             if crate::forgery::complete_torn_batch(&mut bytes, seed, end, damaged) {
-                disk.forge(&path, bytes);
+                disk.overwrite_file(&path, bytes);
             }
         }
     }
@@ -104,7 +104,7 @@ impl Disk {
             let disk = self.files.0.borrow();
             let named = disk.iter_files();
             named
-                .filter(|(path, _)| wal::number(path).is_some())
+                .filter(|(path, _)| wal::parse_segment_number(path).is_some())
                 .map(|(path, _)| path.to_path_buf())
                 .collect()
         };

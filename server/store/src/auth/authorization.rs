@@ -102,7 +102,7 @@ impl CallerPermissions<'_> {
                 .map(|kind| kind as i32)
                 .contains(&permission.perm_type)
         };
-        let wanted = end_of(if span.is_empty() {
+        let wanted = exclusive_range_end(if span.is_empty() {
             Span::new(span.key, b"")
         } else {
             span
@@ -113,7 +113,7 @@ impl CallerPermissions<'_> {
             if permission.key[..] > covered[..] {
                 break;
             }
-            let Some(end) = end_of(Span::new(&permission.key, &permission.range_end)) else {
+            let Some(end) = exclusive_range_end(Span::new(&permission.key, &permission.range_end)) else {
                 return Ok(());
             };
             covered = covered.max(end);
@@ -171,7 +171,7 @@ impl CallerPermissions<'_> {
 }
 
 /// The exclusive end key of a range; `None` if it is unbounded.
-fn end_of(span: Span<'_>) -> Option<Cow<'_, [u8]>> {
+fn exclusive_range_end(span: Span<'_>) -> Option<Cow<'_, [u8]>> {
     match span.end {
         [] => Some(Cow::Owned([span.key, b"\0"].concat())),
         [0] => None,

@@ -113,7 +113,7 @@ impl Store {
         auth.initialized = true;
         self.auth = auth;
         for _ in 0..first + indexes {
-            self.bump();
+            self.increment_index();
         }
         Ok(Applied {
             auth: Some(outcome),
@@ -160,7 +160,7 @@ impl Auth {
         created: bool,
     ) -> Result<(AuthOutcome, u64), AuthChangeError> {
         let Some(hash) = hash else {
-            return invalid(format!("Cannot create user {name} with an empty password"));
+            return invalid_change_error(format!("Cannot create user {name} with an empty password"));
         };
         if self.users.contains_key(name) {
             return conflict(format!("User {name} already exists."));
@@ -181,7 +181,7 @@ impl Auth {
         revoke: &[String],
     ) -> Result<(AuthOutcome, u64), AuthChangeError> {
         let Some(old) = self.effective_user(name) else {
-            return missing(format!("User {name} does not exist."));
+            return not_found_error(format!("User {name} does not exist."));
         };
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
         for role in grant {
@@ -200,14 +200,14 @@ impl Auth {
             roles: Some(roles.into_iter().collect()),
         };
         if new == old {
-            return invalid("User not updated. Use grant/revoke/password to update the user.");
+            return invalid_change_error("User not updated. Use grant/revoke/password to update the user.");
         }
         self.save_user(new, false)
     }
 
     fn save_user(&mut self, user: User, created: bool) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if !is_valid_user(&user) {
-            return invalid("a name or a hash is empty or too long");
+            return invalid_change_error("a name or a hash is empty or too long");
         }
         self.put_user(user.clone());
         Ok((AuthOutcome::User { user, created }, 1))
@@ -218,7 +218,7 @@ impl Auth {
             return forbidden("Cannot delete root user while auth is enabled.");
         }
         if !self.remove_user(name) {
-            return missing(format!("User {name} does not exist"));
+            return not_found_error(format!("User {name} does not exist"));
         }
         Ok((AuthOutcome::Done, 1))
     }
@@ -239,23 +239,23 @@ impl Auth {
     ) -> Result<(AuthOutcome, u64), AuthChangeError> {
         check_modifiable(name)?;
         let Some(old) = self.roles.get(name).cloned() else {
-            return missing(format!("Role {name} does not exist."));
+            return not_found_error(format!("Role {name} does not exist."));
         };
         let mut permissions = old.permissions.clone();
         if let Some(grant) = grant {
             permissions = Permissions {
-                read: granted("read", permissions.read, grant.read.as_deref())?,
-                write: granted("write", permissions.write, grant.write.as_deref())?,
+                read: add_patterns("read", permissions.read, grant.read.as_deref())?,
+                write: add_patterns("write", permissions.write, grant.write.as_deref())?,
             };
         }
         if let Some(revoke) = revoke {
             permissions = Permissions {
-                read: revoked(permissions.read, revoke.read.as_deref()),
-                write: revoked(permissions.write, revoke.write.as_deref()),
+                read: remove_patterns(permissions.read, revoke.read.as_deref()),
+                write: remove_patterns(permissions.write, revoke.write.as_deref()),
             };
         }
         if permissions == old.permissions {
-            return invalid("Role not updated. Use grant/revoke to update the role.");
+            return invalid_change_error("Role not updated. Use grant/revoke to update the role.");
         }
         let role = Role {
             name: name.to_owned(),
@@ -266,7 +266,7 @@ impl Auth {
 
     fn save_role(&mut self, role: Role, created: bool) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if !is_valid_role(&role) {
-            return invalid("a name or a pattern is empty or too long");
+            return invalid_change_error("a name or a pattern is empty or too long");
         }
         self.put_role(role.clone());
         Ok((AuthOutcome::Role { role, created }, 1))
@@ -275,7 +275,7 @@ impl Auth {
     fn delete_role(&mut self, name: &str) -> Result<(AuthOutcome, u64), AuthChangeError> {
         check_modifiable(name)?;
         if !self.remove_role(name) {
-            return missing(format!("Role {name} doesn't exist."));
+            return not_found_error(format!("Role {name} doesn't exist."));
         }
         self.set_permissions(name, None);
         Ok((AuthOutcome::Done, 1))
@@ -294,7 +294,7 @@ impl Auth {
 }
 
 /// Returns the sorted list with the given patterns added.
-fn granted(
+fn add_patterns(
     kind: &str,
     list: Option<Vec<String>>,
     more: Option<&[String]>,
@@ -309,7 +309,7 @@ fn granted(
 }
 
 /// Returns the sorted list with the given patterns removed; patterns not in the list are ignored.
-fn revoked(list: Option<Vec<String>>, less: Option<&[String]>) -> Option<Vec<String>> {
+fn remove_patterns(list: Option<Vec<String>>, less: Option<&[String]>) -> Option<Vec<String>> {
     let mut patterns: BTreeSet<String> = list.into_iter().flatten().collect();
     for pattern in less.into_iter().flatten() {
         patterns.remove(pattern);
@@ -349,7 +349,7 @@ fn auth_error<T>(code: u16, text: impl std::fmt::Display) -> Result<T, AuthChang
     Err((code, format!("auth: {text}")))
 }
 
-fn invalid<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+fn invalid_change_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     auth_error(code::AUTH_INVALID, text)
 }
 
@@ -357,7 +357,7 @@ fn forbidden<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     auth_error(code::AUTH_FORBIDDEN, text)
 }
 
-fn missing<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+fn not_found_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     auth_error(code::AUTH_NOT_FOUND, text)
 }
 

@@ -25,14 +25,14 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
     match change {
         AuthChange::CreateUser { name, hash, roles } => {
             out.byte(CREATE_USER);
-            text(out, name);
-            optional(out, hash.as_ref(), |out, hash| text(out, hash));
-            list(out, roles);
+            write_string(out, name);
+            write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
+            write_list(out, roles);
         }
         AuthChange::PutUser { name, hash } => {
             out.byte(PUT_USER);
-            text(out, name);
-            optional(out, hash.as_ref(), |out, hash| text(out, hash));
+            write_string(out, name);
+            write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
         }
         AuthChange::UpdateUser {
             name,
@@ -41,14 +41,14 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
             revoke,
         } => {
             out.byte(UPDATE_USER);
-            text(out, name);
-            optional(out, hash.as_ref(), |out, hash| text(out, hash));
-            list(out, grant);
-            list(out, revoke);
+            write_string(out, name);
+            write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
+            write_list(out, grant);
+            write_list(out, revoke);
         }
         AuthChange::DeleteUser { name } => {
             out.byte(DELETE_USER);
-            text(out, name);
+            write_string(out, name);
         }
         AuthChange::CreateRole(role) => {
             out.byte(CREATE_ROLE);
@@ -56,13 +56,13 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
         }
         AuthChange::UpdateRole { name, grant, revoke } => {
             out.byte(UPDATE_ROLE);
-            text(out, name);
-            optional(out, grant.as_ref(), write_permissions);
-            optional(out, revoke.as_ref(), write_permissions);
+            write_string(out, name);
+            write_optional(out, grant.as_ref(), write_permissions);
+            write_optional(out, revoke.as_ref(), write_permissions);
         }
         AuthChange::DeleteRole { name } => {
             out.byte(DELETE_ROLE);
-            text(out, name);
+            write_string(out, name);
         }
         AuthChange::Enable => out.byte(ENABLE),
         AuthChange::Disable => out.byte(DISABLE),
@@ -72,28 +72,32 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
 pub(crate) fn read_change(from: &mut Reader<'_>) -> Result<AuthChange, CodecError> {
     Ok(match from.byte()? {
         CREATE_USER => AuthChange::CreateUser {
-            name: from.text()?,
-            hash: read_optional(from, |from| from.text())?,
+            name: from.read_string()?,
+            hash: read_optional(from, |from| from.read_string())?,
             roles: read_list(from)?,
         },
         PUT_USER => AuthChange::PutUser {
-            name: from.text()?,
-            hash: read_optional(from, |from| from.text())?,
+            name: from.read_string()?,
+            hash: read_optional(from, |from| from.read_string())?,
         },
         UPDATE_USER => AuthChange::UpdateUser {
-            name: from.text()?,
-            hash: read_optional(from, |from| from.text())?,
+            name: from.read_string()?,
+            hash: read_optional(from, |from| from.read_string())?,
             grant: read_list(from)?,
             revoke: read_list(from)?,
         },
-        DELETE_USER => AuthChange::DeleteUser { name: from.text()? },
+        DELETE_USER => AuthChange::DeleteUser {
+            name: from.read_string()?,
+        },
         CREATE_ROLE => AuthChange::CreateRole(read_role(from)?),
         UPDATE_ROLE => AuthChange::UpdateRole {
-            name: from.text()?,
+            name: from.read_string()?,
             grant: read_optional(from, read_permissions)?,
             revoke: read_optional(from, read_permissions)?,
         },
-        DELETE_ROLE => AuthChange::DeleteRole { name: from.text()? },
+        DELETE_ROLE => AuthChange::DeleteRole {
+            name: from.read_string()?,
+        },
         ENABLE => AuthChange::Enable,
         DISABLE => AuthChange::Disable,
         tag => return Err(CodecError::Tag { tag }),
@@ -115,16 +119,16 @@ pub(crate) fn read_auth(from: &mut Reader<'_>) -> Result<bool, CodecError> {
 pub(crate) fn user_record(user: &User) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_USER);
-    text(&mut out, &user.name);
-    text(&mut out, &user.hash);
-    optional(&mut out, user.roles.as_ref(), |out, roles| list(out, roles));
+    write_string(&mut out, &user.name);
+    write_string(&mut out, &user.hash);
+    write_optional(&mut out, user.roles.as_ref(), |out, roles| write_list(out, roles));
     out.finish()
 }
 
 pub(crate) fn read_user(from: &mut Reader<'_>) -> Result<User, CodecError> {
     Ok(User {
-        name: from.text()?,
-        hash: from.text()?,
+        name: from.read_string()?,
+        hash: from.read_string()?,
         roles: read_optional(from, read_list)?,
     })
 }
@@ -138,19 +142,19 @@ pub(crate) fn role_record(role: &Role) -> Vec<u8> {
 
 pub(crate) fn read_role(from: &mut Reader<'_>) -> Result<Role, CodecError> {
     Ok(Role {
-        name: from.text()?,
+        name: from.read_string()?,
         permissions: read_permissions(from)?,
     })
 }
 
 fn write_role(out: &mut Writer, role: &Role) {
-    text(out, &role.name);
+    write_string(out, &role.name);
     write_permissions(out, &role.permissions);
 }
 
 fn write_permissions(out: &mut Writer, permissions: &Permissions) {
     for patterns in [&permissions.read, &permissions.write] {
-        optional(out, patterns.as_ref(), |out, patterns| list(out, patterns));
+        write_optional(out, patterns.as_ref(), |out, patterns| write_list(out, patterns));
     }
 }
 
@@ -161,11 +165,11 @@ fn read_permissions(from: &mut Reader<'_>) -> Result<Permissions, CodecError> {
     })
 }
 
-fn text(out: &mut Writer, text: &str) {
+fn write_string(out: &mut Writer, text: &str) {
     out.bytes(text.as_bytes());
 }
 
-fn optional<T>(out: &mut Writer, value: Option<&T>, write: impl FnOnce(&mut Writer, &T)) {
+fn write_optional<T>(out: &mut Writer, value: Option<&T>, write: impl FnOnce(&mut Writer, &T)) {
     out.byte(u8::from(value.is_some()) * PRESENT);
     if let Some(value) = value {
         write(out, value);
@@ -182,10 +186,10 @@ fn read_optional<T>(
     read(from).map(Some)
 }
 
-fn list(out: &mut Writer, texts: &[String]) {
+fn write_list(out: &mut Writer, texts: &[String]) {
     out.varint(texts.len() as u64);
     for each in texts {
-        text(out, each);
+        write_string(out, each);
     }
 }
 
@@ -194,7 +198,7 @@ fn read_list(from: &mut Reader<'_>) -> Result<Vec<String>, CodecError> {
     let length = from.varint()?;
     let mut texts = Vec::new();
     for _ in 0..length {
-        texts.push(from.text()?);
+        texts.push(from.read_string()?);
     }
     Ok(texts)
 }

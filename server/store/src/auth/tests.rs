@@ -3,14 +3,14 @@
 use super::{Access, Auth, AuthChange, AuthOutcome, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, Permissions, Role};
 use crate::{Command, Kind, Store, StoreError, code, restore};
 
-fn texts(list: &[&str]) -> Vec<String> {
+fn to_strings(list: &[&str]) -> Vec<String> {
     list.iter().map(|text| (*text).to_owned()).collect()
 }
 
 fn permissions(read: &[&str], write: &[&str]) -> Permissions {
     Permissions {
-        read: Some(texts(read)),
-        write: Some(texts(write)),
+        read: Some(to_strings(read)),
+        write: Some(to_strings(write)),
     }
 }
 
@@ -25,7 +25,7 @@ fn user(name: &str, roles: &[&str]) -> AuthChange {
     AuthChange::CreateUser {
         name: name.to_owned(),
         hash: Some("hash".to_owned()),
-        roles: texts(roles),
+        roles: to_strings(roles),
     }
 }
 
@@ -107,7 +107,7 @@ fn key_access_is_determined_by_roles() {
     }
     let root = store_with(vec![user("root", &["x"])]);
     let user = root.auth().effective_user("root").expect("a user");
-    assert_eq!(user.roles, Some(texts(&["x", "root"])));
+    assert_eq!(user.roles, Some(to_strings(&["x", "root"])));
     assert!(root.auth().permits(&user, b"", Access::Write, true));
     let guest = store_with(vec![role("guest", &["/foo"], &[])]);
     assert!(guest.auth().permits_guest(b"/foo", Access::Read));

@@ -45,7 +45,7 @@ impl Command {
             TAG_V3 => Kind::V3(v3::read_command(&mut from)?),
             tag => read_key_write(&mut from, tag)?,
         };
-        from.end()?;
+        from.require_end_of_input()?;
         Ok(Command { cluster_ms, kind })
     }
 }

@@ -34,12 +34,12 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
     match &command.caller {
         Caller::Anonymous => out.byte(ANONYMOUS),
         Caller::Cluster => out.byte(CLUSTER),
-        Caller::Certified(name) => texts(out, CERTIFIED, &[name]),
+        Caller::Certified(name) => write_tagged_strings(out, CERTIFIED, &[name]),
         Caller::LoggedIn {
             name,
             password_fingerprint: password,
         } => {
-            texts(out, LOGGED_IN, &[name]);
+            write_tagged_strings(out, LOGGED_IN, &[name]);
             out.varint(*password);
         }
     }
@@ -59,37 +59,37 @@ pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
             out.byte(SET_TOKEN_KEY);
             out.bytes(&key.0);
         }
-        V3Write::Compact(revision) => numbers(out, COMPACT, &[*revision]),
-        V3Write::Grant { id, ttl } => numbers(out, GRANT, &[*id, *ttl]),
-        V3Write::Revoke(id) => numbers(out, REVOKE, &[*id]),
+        V3Write::Compact(revision) => write_tagged_integers(out, COMPACT, &[*revision]),
+        V3Write::Grant { id, ttl } => write_tagged_integers(out, GRANT, &[*id, *ttl]),
+        V3Write::Revoke(id) => write_tagged_integers(out, REVOKE, &[*id]),
         V3Write::Expire(leases) => {
             out.byte(EXPIRE);
             out.varint(leases.len() as u64);
             for (id, serial) in leases {
-                out.signed(*id);
+                out.write_i64(*id);
                 out.varint(*serial);
             }
         }
-        V3Write::MarkManualLearner(id) => numbers(out, MARK_MANUAL_LEARNER, &[id.cast_signed()]),
+        V3Write::MarkManualLearner(id) => write_tagged_integers(out, MARK_MANUAL_LEARNER, &[id.cast_signed()]),
         V3Write::Users(change) => write_users(out, change),
     }
 }
 
 fn write_users(out: &mut Writer, change: &UserChange) {
     match change {
-        UserChange::AddUser { name, hash } => texts(out, ADD_USER, &[name, hash]),
-        UserChange::DeleteUser(name) => texts(out, DELETE_USER, &[name]),
-        UserChange::ChangePassword { name, hash } => texts(out, CHANGE_PASSWORD, &[name, hash]),
-        UserChange::GrantRole { user, role } => texts(out, GRANT_ROLE, &[user, role]),
-        UserChange::RevokeRole { user, role } => texts(out, REVOKE_ROLE, &[user, role]),
-        UserChange::AddRole(role) => texts(out, ADD_ROLE, &[role]),
-        UserChange::DeleteRole(role) => texts(out, DELETE_ROLE, &[role]),
+        UserChange::AddUser { name, hash } => write_tagged_strings(out, ADD_USER, &[name, hash]),
+        UserChange::DeleteUser(name) => write_tagged_strings(out, DELETE_USER, &[name]),
+        UserChange::ChangePassword { name, hash } => write_tagged_strings(out, CHANGE_PASSWORD, &[name, hash]),
+        UserChange::GrantRole { user, role } => write_tagged_strings(out, GRANT_ROLE, &[user, role]),
+        UserChange::RevokeRole { user, role } => write_tagged_strings(out, REVOKE_ROLE, &[user, role]),
+        UserChange::AddRole(role) => write_tagged_strings(out, ADD_ROLE, &[role]),
+        UserChange::DeleteRole(role) => write_tagged_strings(out, DELETE_ROLE, &[role]),
         UserChange::GrantPermission(role, permission) => {
-            texts(out, GRANT_PERMISSION, &[role]);
+            write_tagged_strings(out, GRANT_PERMISSION, &[role]);
             out.bytes(&permission.encode_to_vec());
         }
         UserChange::RevokePermission(role, permission) => {
-            texts(out, REVOKE_PERMISSION, &[role]);
+            write_tagged_strings(out, REVOKE_PERMISSION, &[role]);
             out.bytes(&permission.encode_to_vec());
         }
         UserChange::Enable => out.byte(ENABLE),
@@ -97,23 +97,23 @@ fn write_users(out: &mut Writer, change: &UserChange) {
     }
 }
 
-fn texts(out: &mut Writer, tag: u8, texts: &[&String]) {
+fn write_tagged_strings(out: &mut Writer, tag: u8, texts: &[&String]) {
     out.byte(tag);
     texts.iter().for_each(|text| out.bytes(text.as_bytes()));
 }
 
-fn numbers(out: &mut Writer, tag: u8, numbers: &[i64]) {
+fn write_tagged_integers(out: &mut Writer, tag: u8, numbers: &[i64]) {
     out.byte(tag);
-    numbers.iter().for_each(|number| out.signed(*number));
+    numbers.iter().for_each(|number| out.write_i64(*number));
 }
 
 pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecError> {
     let caller = match from.byte()? {
         ANONYMOUS => Caller::Anonymous,
         CLUSTER => Caller::Cluster,
-        CERTIFIED => Caller::Certified(from.text()?),
+        CERTIFIED => Caller::Certified(from.read_string()?),
         LOGGED_IN => Caller::LoggedIn {
-            name: from.text()?,
+            name: from.read_string()?,
             password_fingerprint: from.varint()?,
         },
         tag => return Err(CodecError::Tag { tag }),
@@ -126,15 +126,15 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
             quota: from.varint()?,
         },
         SET_TOKEN_KEY => V3Write::SetTokenKey(read_token_key(from)?),
-        COMPACT => V3Write::Compact(from.signed()?),
+        COMPACT => V3Write::Compact(from.read_i64()?),
         GRANT => V3Write::Grant {
-            id: from.signed()?,
-            ttl: from.signed()?,
+            id: from.read_i64()?,
+            ttl: from.read_i64()?,
         },
-        REVOKE => V3Write::Revoke(from.signed()?),
+        REVOKE => V3Write::Revoke(from.read_i64()?),
         EXPIRE => {
             // Each lease consumes input, so a bogus count fails at the end of the input.
-            let leases = (0..from.varint()?).map(|_| Ok((from.signed()?, from.varint()?)));
+            let leases = (0..from.varint()?).map(|_| Ok((from.read_i64()?, from.varint()?)));
             V3Write::Expire(leases.collect::<Result<_, CodecError>>()?)
         }
         MARK_MANUAL_LEARNER => V3Write::MarkManualLearner(from.varint()?),
@@ -146,26 +146,26 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
 fn read_users(from: &mut Reader<'_>, tag: u8) -> Result<UserChange, CodecError> {
     Ok(match tag {
         ADD_USER => UserChange::AddUser {
-            name: from.text()?,
-            hash: from.text()?,
+            name: from.read_string()?,
+            hash: from.read_string()?,
         },
-        DELETE_USER => UserChange::DeleteUser(from.text()?),
+        DELETE_USER => UserChange::DeleteUser(from.read_string()?),
         CHANGE_PASSWORD => UserChange::ChangePassword {
-            name: from.text()?,
-            hash: from.text()?,
+            name: from.read_string()?,
+            hash: from.read_string()?,
         },
         GRANT_ROLE => UserChange::GrantRole {
-            user: from.text()?,
-            role: from.text()?,
+            user: from.read_string()?,
+            role: from.read_string()?,
         },
         REVOKE_ROLE => UserChange::RevokeRole {
-            user: from.text()?,
-            role: from.text()?,
+            user: from.read_string()?,
+            role: from.read_string()?,
         },
-        ADD_ROLE => UserChange::AddRole(from.text()?),
-        DELETE_ROLE => UserChange::DeleteRole(from.text()?),
-        GRANT_PERMISSION => UserChange::GrantPermission(from.text()?, read_message(from)?),
-        REVOKE_PERMISSION => UserChange::RevokePermission(from.text()?, read_message(from)?),
+        ADD_ROLE => UserChange::AddRole(from.read_string()?),
+        DELETE_ROLE => UserChange::DeleteRole(from.read_string()?),
+        GRANT_PERMISSION => UserChange::GrantPermission(from.read_string()?, read_message(from)?),
+        REVOKE_PERMISSION => UserChange::RevokePermission(from.read_string()?, read_message(from)?),
         ENABLE => UserChange::Enable,
         DISABLE => UserChange::Disable,
         tag => return Err(CodecError::Tag { tag }),

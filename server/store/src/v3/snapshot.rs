@@ -18,7 +18,7 @@ const TAG_VERSION: u8 = 14;
 const TAG_TOKEN_KEY: u8 = 15;
 
 /// Whether the tag belongs to a v3 record.
-pub(crate) fn is_record(tag: u8) -> bool {
+pub(crate) fn is_v3_record_tag(tag: u8) -> bool {
     (TAG_HEADER..=TAG_TOKEN_KEY).contains(&tag)
 }
 
@@ -32,14 +32,14 @@ pub(crate) enum RecordCursor {
 
 impl RecordCursor {
     /// Writes some records and returns the position to resume from; `None` when done.
-    pub(crate) fn fill(self, store: &Store, records: &mut RecordStream) -> Option<RecordCursor> {
+    pub(crate) fn write_next_records(self, store: &Store, records: &mut RecordStream) -> Option<RecordCursor> {
         let keyspace = store.v3();
         match self {
             RecordCursor::Header => {
                 records.write(TAG_HEADER, |out| {
-                    out.signed(keyspace.revision());
-                    out.signed(keyspace.compacted());
-                    out.varint(keyspace.grants());
+                    out.write_i64(keyspace.revision());
+                    out.write_i64(keyspace.compacted());
+                    out.varint(keyspace.grant_count());
                     out.varint(store.auth.revision());
                     out.varint(keyspace.digest());
                 });
@@ -64,8 +64,8 @@ impl RecordCursor {
             RecordCursor::LeasesAfter(after) => {
                 let filled = keyspace.leases_after(after).find(|(id, lease)| {
                     records.write(TAG_LEASE, |out| {
-                        out.signed(*id);
-                        out.signed(lease.ttl);
+                        out.write_i64(*id);
+                        out.write_i64(lease.ttl);
                         out.varint(lease.serial);
                     });
                     records.has_chunk()
@@ -104,14 +104,14 @@ impl KeyspaceRestorer {
     ) -> Result<(), SnapshotError> {
         match (tag, &mut self.0) {
             (TAG_HEADER, None) => {
-                let builder = Builder::new(from.signed()?, from.signed()?, from.varint()?)?;
+                let builder = Builder::new(from.read_i64()?, from.read_i64()?, from.varint()?)?;
                 if !store.auth.restore_revision(from.varint()?) {
                     return Err(SnapshotError::Auth);
                 }
                 self.0 = Some((builder, from.varint()?));
             }
             (TAG_PERMISSIONS, Some(_)) => {
-                let role = from.text()?;
+                let role = from.read_string()?;
                 let list: AuthRoleGetResponse = read_message(from)?;
                 if !store.auth.restore_permissions(&role, list.perm) {
                     return Err(SnapshotError::Auth);
@@ -119,10 +119,12 @@ impl KeyspaceRestorer {
             }
             (TAG_TOKEN_KEY, Some(_)) => store.v3.token_key = Some(read_token_key(from)?),
             (TAG_LEARNER, Some(_)) => drop(store.v3.manual_learners.insert(from.varint()?)),
-            (TAG_LEASE, Some((builder, _))) => builder.lease(from.signed()?, from.signed()?, Some(from.varint()?))?,
+            (TAG_LEASE, Some((builder, _))) => {
+                builder.add_lease(from.read_i64()?, from.read_i64()?, Some(from.varint()?))?
+            }
             (TAG_VERSION, Some((builder, _))) => {
                 let order = u32::try_from(from.varint()?).map_err(|_| crate::codec::CodecError::Number)?;
-                builder.version(&read_message(from)?, order)?;
+                builder.add_version(&read_message(from)?, order)?;
             }
             _ => return Err(SnapshotError::Order { tag }),
         }

@@ -12,7 +12,7 @@ use berth_store::{
     Applied, Command, Condition, Event, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Store, Transaction,
     WatchId, Watches, restore,
 };
-use naive::{Naive, NaiveWatch, path};
+use naive::{NaiveStore, NaiveWatch, path};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ fn conditions() -> impl Strategy<Value = Condition> {
     (prop::option::of(values()), 0_u64..12).prop_map(|(prev_value, prev_index)| Condition { prev_value, prev_index })
 }
 
-fn kinds() -> impl Strategy<Value = Kind> {
+fn arbitrary_operation() -> impl Strategy<Value = Kind> {
     prop_oneof![
         16 => single_writes(),
         2 => puts().prop_map(Kind::CreateInOrder),
@@ -132,7 +132,7 @@ fn transactions() -> impl Strategy<Value = Kind> {
 
 fn commands() -> impl Strategy<Value = Command> {
     // Command timestamps need not increase, but the store's time must never decrease.
-    let kinds = prop_oneof![3 => kinds(), 2 => transactions()];
+    let kinds = prop_oneof![3 => arbitrary_operation(), 2 => transactions()];
     (0_u64..20_000, kinds).prop_map(|(cluster_ms, kind)| Command { cluster_ms, kind })
 }
 
@@ -152,7 +152,7 @@ fn steps() -> impl Strategy<Value = Step> {
 struct Run {
     store: Store,
     watches: Watches,
-    model: Naive,
+    model: NaiveStore,
     open: BTreeMap<WatchId, NaiveWatch>,
     watched: u64,
 }
@@ -279,11 +279,11 @@ impl Run {
 }
 
 /// All nodes, including hidden ones.
-fn all(store: &Store, key: &Key) -> Vec<NodeView> {
+fn all_nodes(store: &Store, key: &Key) -> Vec<NodeView> {
     let mut nodes = vec![store.view().get(key, true).unwrap()];
     let hidden = Key::parse(format!("{key}/_h")).unwrap();
     if store.view().get(&hidden, false).is_ok() {
-        nodes.extend(all(store, &hidden));
+        nodes.extend(all_nodes(store, &hidden));
     }
     nodes
 }
@@ -330,7 +330,7 @@ proptest! {
             let quiet = outcome.is_err() && one.cluster_ms() == time;
             prop_assert_eq!(quiet && one.digest() != unchanged, false);
         }
-        prop_assert_eq!(all(&one, &Key::root()), all(&other, &Key::root()));
+        prop_assert_eq!(all_nodes(&one, &Key::root()), all_nodes(&other, &Key::root()));
         let chunks: Vec<_> = one.chunks().collect();
         prop_assert_eq!(chunks, other.chunks().collect::<Vec<_>>());
     }

@@ -28,16 +28,16 @@ struct LeaseRef {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Naive {
+pub(crate) struct NaiveStore {
     root: Entry,
     pub(crate) index: u64,
     pub(crate) now: u64,
     pub(crate) events: Vec<Event>,
 }
 
-impl Default for Naive {
-    fn default() -> Naive {
-        Naive {
+impl Default for NaiveStore {
+    fn default() -> NaiveStore {
+        NaiveStore {
             root: directory(0),
             index: 0,
             now: 0,
@@ -62,7 +62,7 @@ pub(crate) fn path(key: &Key) -> Vec<String> {
         .collect()
 }
 
-fn text(path: &[String]) -> String {
+fn join_path(path: &[String]) -> String {
     format!("/{}", path.join("/"))
 }
 
@@ -82,9 +82,9 @@ impl Entry {
         let mut entry = self;
         for (depth, name) in path.iter().enumerate() {
             if entry.value.is_some() {
-                return Err((104, text(&path[..depth])));
+                return Err((104, join_path(&path[..depth])));
             }
-            entry = entry.children.get(name).ok_or((100, text(&path[..=depth])))?;
+            entry = entry.children.get(name).ok_or((100, join_path(&path[..=depth])))?;
         }
         Ok(entry)
     }
@@ -99,7 +99,7 @@ impl Entry {
 
     fn event_node(&self, path: &[String]) -> EventNode {
         EventNode {
-            key: Key::parse(text(path)).unwrap(),
+            key: Key::parse(join_path(path)).unwrap(),
             value: self.value.clone(),
             dir: self.value.is_none(),
             deadline: self.deadline,
@@ -160,7 +160,7 @@ impl Entry {
     }
 }
 
-impl Naive {
+impl NaiveStore {
     /// Applies a command; returns each event with the tree before it.
     pub(crate) fn apply(&mut self, command: &Command) -> Result<Vec<(Event, Entry)>, ModelError> {
         self.now = self.now.max(command.cluster_ms);
@@ -177,12 +177,12 @@ impl Naive {
 
     fn transact(&mut self, transaction: &Transaction) -> Result<Vec<(Event, Entry)>, ModelError> {
         for requirement in &transaction.conditions {
-            let named = |error| with_key(&requirement.key, error);
+            let named = |error| add_key_to_error(&requirement.key, error);
             self.require(requirement).map_err(named)?;
         }
         let mut events = Vec::new();
         for kind in &transaction.writes {
-            let named = |error| with_key(kind.key().unwrap(), error);
+            let named = |error| add_key_to_error(kind.key().unwrap(), error);
             events.extend(self.write(kind).map_err(named)?);
         }
         Ok(events)
@@ -193,12 +193,12 @@ impl Naive {
         let found = self.root.find(&path);
         let Condition { prev_value, prev_index } = &requirement.condition;
         match found {
-            Ok(_) if requirement.exists == Some(false) => Err((105, text(&path))),
+            Ok(_) if requirement.exists == Some(false) => Err((105, join_path(&path))),
             Err(_) if requirement.exists == Some(false) => Ok(()),
             Ok(_) if path.is_empty() && prev_value.is_none() && *prev_index == 0 => Ok(()),
             Ok(_) if path.is_empty() => Err((107, "/".to_owned())),
             Ok(entry) => match &entry.value {
-                None if prev_value.is_some() => Err((102, text(&path))),
+                None if prev_value.is_some() => Err((102, join_path(&path))),
                 value => {
                     let value = value.clone().unwrap_or_default();
                     compare(&requirement.condition, &value, entry.modified)
@@ -259,7 +259,7 @@ impl Naive {
                 Some(_) => None,
                 None => entry.deadline.map(|deadline| (deadline, u64::MAX)),
             };
-            ends.extend(end.map(|(deadline, number)| ((deadline, number, text(path)), path.to_vec())));
+            ends.extend(end.map(|(deadline, number)| ((deadline, number, join_path(path)), path.to_vec())));
         });
         ends.into_iter().min()
     }
@@ -311,7 +311,7 @@ impl Naive {
             return Err((107, "/".to_owned()));
         }
         let old = match self.root.find(&path).cloned() {
-            Ok(old) if old.value.is_none() => return Err((102, text(&path))),
+            Ok(old) if old.value.is_none() => return Err((102, join_path(&path))),
             Ok(old) => Some(old),
             Err((100, _)) if !put.refresh => None,
             Err(error) => return Err(error),
@@ -328,7 +328,7 @@ impl Naive {
             return Err((107, "/".to_owned()));
         }
         match self.root.find(&path) {
-            Ok(_) => return Err((105, text(&path))),
+            Ok(_) => return Err((105, join_path(&path))),
             Err((100, _)) => {}
             Err(error) => return Err(error),
         }
@@ -371,9 +371,9 @@ impl Naive {
         }
         let old = self.root.find(&path)?.clone();
         match (condition, &old.value) {
-            (Some(_), None) => return Err((102, text(&path))),
+            (Some(_), None) => return Err((102, join_path(&path))),
             (Some(condition), Some(value)) => compare(condition, value, old.modified)?,
-            (None, None) if !put.value.is_empty() => return Err((102, text(&path))),
+            (None, None) if !put.value.is_empty() => return Err((102, join_path(&path))),
             (None, _) => {}
         }
         let (deadline, lease) = self.deadline_and_lease(put);
@@ -410,10 +410,10 @@ impl Naive {
         let old = self.root.find(path)?;
         if old.value.is_none() && !recursive {
             if !dir {
-                return Err((102, text(path)));
+                return Err((102, join_path(path)));
             }
             if !old.children.is_empty() {
-                return Err((108, text(path)));
+                return Err((108, join_path(path)));
             }
         }
         Ok(self.remove(Action::Delete, path))
@@ -422,7 +422,11 @@ impl Naive {
     fn compare_and_delete(&mut self, path: &[String], condition: &Condition) -> Result<Event, ModelError> {
         let old = self.root.find(path)?;
         let Some(value) = &old.value else {
-            let cause = if path.is_empty() { String::new() } else { text(path) };
+            let cause = if path.is_empty() {
+                String::new()
+            } else {
+                join_path(path)
+            };
             return Err((102, cause));
         };
         compare(condition, value, old.modified)?;
@@ -476,7 +480,7 @@ impl Naive {
 }
 
 /// Adds the failing key to a transaction's error.
-fn with_key(key: &Key, (code, cause): ModelError) -> ModelError {
+fn add_key_to_error(key: &Key, (code, cause): ModelError) -> ModelError {
     let key = key.to_string();
     if code != 104 && key.starts_with(&cause) {
         return (code, key);

@@ -34,7 +34,7 @@ pub(super) const HEARTBEAT_KEY: &str = "/soak/beat";
 
 /// A key owned by one client, with its expected value.
 #[derive(Clone, Default)]
-struct Slot {
+struct TrackedKey {
     /// Incremented to switch to a fresh key after a write with an unknown outcome, since that write may still apply.
     generation: u64,
     /// The last acknowledged value; `None` before the first write and after a delete.
@@ -136,7 +136,7 @@ impl Clients {
     }
 
     fn write_loop(&self, client: u64) {
-        let mut slots = vec![Slot::default(); KEYS];
+        let mut slots = vec![TrackedKey::default(); KEYS];
         let mut member = usize::try_from(client).unwrap_or(0);
         let mut next = Instant::now();
         let mut number = 0;
@@ -144,14 +144,14 @@ impl Clients {
             wait_for_tick(&mut next, WRITE_INTERVAL);
             number += 1;
             let at = usize::try_from(number).unwrap_or(0) % KEYS;
-            let key = |slot: &Slot| format!("/soak/{client}/{at}-{}", slot.generation);
+            let key = |slot: &TrackedKey| format!("/soak/{client}/{at}-{}", slot.generation);
             let slot = &mut slots[at];
             if slot.is_outcome_unknown {
                 // Best-effort cleanup of the abandoned key.
                 self.send(&mut member, "DELETE", &format!("/v2/keys{}", key(slot)), "");
-                *slot = Slot {
+                *slot = TrackedKey {
                     generation: slot.generation + 1,
-                    ..Slot::default()
+                    ..TrackedKey::default()
                 };
             }
             let key = key(slot);

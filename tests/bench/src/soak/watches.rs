@@ -128,7 +128,7 @@ impl Watches {
             if backoff_until[member].is_some_and(|until| Instant::now() < until) {
                 continue;
             }
-            match open_at(self.members[member], last_index) {
+            match open_watch(self.members[member], last_index) {
                 Ok(socket) => {
                     self.opened.fetch_add(1, Ordering::Relaxed);
                     socket.set_nonblocking(true)?;
@@ -142,7 +142,7 @@ impl Watches {
 }
 
 /// Sends the watch request and waits for the response headers.
-fn open_at(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream> {
+fn open_watch(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream> {
     let mut socket = TcpStream::connect_timeout(&address, OPEN_TIMEOUT)?;
     socket.set_read_timeout(Some(OPEN_TIMEOUT))?;
     let from = match last_index {

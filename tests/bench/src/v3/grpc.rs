@@ -24,7 +24,7 @@ const WATCHERS: (usize, usize) = (100, 10);
 const WRITES: usize = 2_000;
 /// Concurrent writes: to the watched key, and when filling the store.
 const WRITERS: usize = 16;
-const FILLERS: usize = 64;
+const POPULATE_CONCURRENCY: usize = 64;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The protobuf field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -77,10 +77,10 @@ async fn next<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> a
     message.context("a call has failed")
 }
 
-pub(super) async fn fill(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
+pub(super) async fn populate_keys(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
     let connection = Connection::connect(address).await?;
     connection
-        .write(keys, FILLERS, |number| format!("/bench/{number:08}"))
+        .write(keys, POPULATE_CONCURRENCY, |number| format!("/bench/{number:08}"))
         .await
 }
 

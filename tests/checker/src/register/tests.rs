@@ -15,16 +15,16 @@ fn op(invoke: u64, returned_at: u64, call: Call, response: CallResult) -> Op {
 fn done(modified: u64, prev: Option<(u64, u64)>) -> CallResult {
     CallResult::Done {
         modified,
-        prev: prev.map(cell),
+        prev: prev.map(register_value),
     }
 }
 
-fn cell((value, modified): (u64, u64)) -> RegisterValue {
+fn register_value((value, modified): (u64, u64)) -> RegisterValue {
     RegisterValue { value, modified }
 }
 
 fn found(value: u64, modified: u64) -> CallResult {
-    CallResult::Found(cell((value, modified)))
+    CallResult::Found(register_value((value, modified)))
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
         if done[at] || Some(ops[at].invoke) > earliest_return {
             continue;
         }
-        if let Some(next) = state.after(ops[at].call, ops[at].response) {
+        if let Some(next) = state.apply_operation(ops[at].call, ops[at].response) {
             done[at] = true;
             let works = brute_force(ops, next, done);
             done[at] = false;
@@ -96,7 +96,7 @@ fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
 }
 
 /// Generates a linearizable history: each operation takes effect at one instant between its invocation and return.
-fn real_history(prng: &mut Prng) -> Vec<Op> {
+fn random_linearizable_history(prng: &mut Prng) -> Vec<Op> {
     let mut moments: Vec<u64> = (0..prng.between(2, 7)).map(|_| prng.below(60)).collect();
     moments.sort_unstable();
     let mut state: Option<RegisterValue> = None;
@@ -141,12 +141,12 @@ fn apply_call(call: Call, state: &mut Option<RegisterValue>, index: &mut u64) ->
         Call::Delete | Call::Expire => (None, None),
     };
     if let (Some(cell), Some(expected)) = (prev, compare)
-        && !cell.meets(expected)
+        && !cell.satisfies_condition(expected)
     {
         return CallResult::CompareFailed;
     }
     *index += 1;
-    *state = value.map(|value| cell((value, *index)));
+    *state = value.map(|value| register_value((value, *index)));
     CallResult::Done { modified: *index, prev }
 }
 
@@ -155,7 +155,7 @@ fn valid_histories_pass_and_verdicts_match_brute_force() {
     let mut prng = Prng::new(11, "histories");
     let mut violations = 0;
     for round in 0..3_000 {
-        let mut ops = real_history(&mut prng);
+        let mut ops = random_linearizable_history(&mut prng);
         assert_eq!(check(&ops), Verdict::Linearizable, "round {round}: {ops:?}");
         // Mutate the history: copy another operation's response, or shift one operation in time.
         let (a, b) = (prng.below(ops.len() as u64), prng.below(ops.len() as u64));

@@ -21,7 +21,7 @@ pub(super) struct Program {
 
 impl Program {
     /// Parses a test binary from a cargo JSON message; `None` for other messages.
-    fn from_message(message: &Value) -> Option<Self> {
+    fn from_cargo_message(message: &Value) -> Option<Self> {
         if message["profile"]["test"] != true {
             return None;
         }
@@ -105,7 +105,7 @@ pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
     let has_warnings = messages.iter().any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
     let mut tests = Vec::new();
-    for program in messages.iter().filter_map(Program::from_message) {
+    for program in messages.iter().filter_map(Program::from_cargo_message) {
         tests.extend(program.list().context("cannot list tests")?);
     }
     tests.sort_by_cached_key(Test::full_name);
@@ -128,7 +128,7 @@ mod tests {
                 "profile": {"test": test},
                 "executable": "/here/x",
             });
-            Program::from_message(&message).map(|program| program.name)
+            Program::from_cargo_message(&message).map(|program| program.name)
         };
         let store = "store#berth-store@0.1.0";
         assert_eq!(name(store, "lib", true).as_deref(), Some("berth-store"));

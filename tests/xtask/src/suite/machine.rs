@@ -18,13 +18,13 @@ impl ResourceSnapshot {
         let mut add = |kind: &str, paths: Vec<PathBuf>| {
             resources.extend(paths.iter().map(|path| format!("{kind} {}", path.display())));
         };
-        add("service", entries("/etc/systemd/system".as_ref(), 2));
-        add("service", entries("/etc/init.d".as_ref(), 1));
-        add("interface", entries("/sys/class/net".as_ref(), 1));
-        add("namespace", entries("/run/netns".as_ref(), 1));
+        add("service", list_paths_recursively("/etc/systemd/system".as_ref(), 2));
+        add("service", list_paths_recursively("/etc/init.d".as_ref(), 1));
+        add("interface", list_paths_recursively("/sys/class/net".as_ref(), 1));
+        add("namespace", list_paths_recursively("/run/netns".as_ref(), 1));
         // Engines create their cgroups at the top of a hierarchy. Deeper cgroups change with the machine's
         // own processes.
-        let mut cgroups = entries("/sys/fs/cgroup".as_ref(), 2);
+        let mut cgroups = list_paths_recursively("/sys/fs/cgroup".as_ref(), 2);
         cgroups.retain(|path| path.is_dir() && !path.to_string_lossy().contains(".slice"));
         add("cgroup", cgroups);
         let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
@@ -43,11 +43,11 @@ impl ResourceSnapshot {
 }
 
 /// The paths below a directory, down to `depth`.
-fn entries(directory: &Path, depth: u32) -> Vec<PathBuf> {
+fn list_paths_recursively(directory: &Path, depth: u32) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if depth > 1 && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            paths.extend(entries(&entry.path(), depth - 1));
+            paths.extend(list_paths_recursively(&entry.path(), depth - 1));
         }
         paths.push(entry.path());
     }

@@ -27,14 +27,14 @@ const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Hidden settings that save CPU time. By default a new store zero-fills 32 MiB, a new engine 4 MiB, and each
 /// password hash takes 60 ms.
-const HIDDEN_SETTINGS: [(&str, &str); 3] = [
+const TEST_ONLY_ENV_VARS: [(&str, &str); 3] = [
     ("BERTH_TEST_SEGMENT_BYTES", "1048576"),
     ("BERTH_TEST_JOURNAL_BYTES", "262144"),
     ("BERTH_TEST_BCRYPT_COST", "4"),
 ];
 /// A small stand-in for the berth binary in the built-in image, which each engine copies and hashes when it
 /// lists images.
-const SMALL_PROGRAM: &str = "/bin/busybox";
+const STAND_IN_BINARY: &str = "/bin/busybox";
 /// The standard library's `distutils`; later Python versions only have the setuptools copy.
 const DISTUTILS: &str = "/usr/lib/python3.11/distutils/spawn.py";
 /// The nice value of heavy tests: a third of the normal CPU share. With less, they could time out on a busy machine.
@@ -62,7 +62,7 @@ struct RunningTest {
 }
 
 /// Runs the setup steps, which have access to the machine's network.
-pub(super) fn prepare(steps: &[Test]) -> anyhow::Result<()> {
+pub(super) fn run_setup_steps(steps: &[Test]) -> anyhow::Result<()> {
     for step in steps {
         let (name, started) = (step.full_name(), Instant::now());
         let output = step.command().output()?;
@@ -127,14 +127,14 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     let output = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
     let mut command = test.command();
     command.env("BERTH_TEST_CACHE", &shared.cache).env("PATH", &shared.path);
-    if !schedule::is_in("built-in image", test) && !crate::is_full_run() {
-        command.env("BERTH_TEST_BUILTIN_PROGRAM", SMALL_PROGRAM);
+    if !schedule::is_in_section("built-in image", test) && !crate::is_full_run() {
+        command.env("BERTH_TEST_BUILTIN_PROGRAM", STAND_IN_BINARY);
     }
-    if !schedule::is_in("own copy", test) {
+    if !schedule::is_in_section("own copy", test) {
         command.env("BERTH_TEST_SEALED_COPY", &shared.sealed_copy);
     }
-    if !schedule::is_in("defaults", test) && !crate::is_full_run() {
-        command.envs(HIDDEN_SETTINGS).env("TMPDIR", sandbox::TMPFS_DIR);
+    if !schedule::is_in_section("defaults", test) && !crate::is_full_run() {
+        command.envs(TEST_ONLY_ENV_VARS).env("TMPDIR", sandbox::TMPFS_DIR);
         // Otherwise Go programs spend a seventh of a short run on garbage collection and idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
         // Otherwise docker-compose spends a third of its startup time importing setuptools.
@@ -143,7 +143,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
         }
     }
     command.stdout(output.try_clone()?).stderr(output);
-    let child = if schedule::is_in("pure", test) {
+    let child = if schedule::is_in_section("pure", test) {
         command.env_remove("TMPDIR").spawn().map_err(Into::into)
     } else {
         sandbox::spawn(&mut command)

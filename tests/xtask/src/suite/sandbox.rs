@@ -27,7 +27,7 @@ pub(super) const TMPFS_DIR: &str = "/run/lock";
 const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
 
 /// Copies the binary into a sealed memfd. Otherwise each engine would create its own copy for its keeper.
-pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
+pub(super) fn copy_to_sealed_memfd(program: &Path) -> anyhow::Result<File> {
     let mut copy = File::from(memfd_create(
         "berth-keeper",
         MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING,
@@ -39,7 +39,10 @@ pub(super) fn sealed_copy(program: &Path) -> anyhow::Result<File> {
 }
 
 /// Runs `work` on a thread in a private mount namespace, plus the namespaces in `extra_flags`.
-fn isolated<T: Send>(extra_flags: CloneFlags, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+fn run_in_new_namespaces<T: Send>(
+    extra_flags: CloneFlags,
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
     let inside = || {
         unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot create namespaces")?;
         mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
@@ -49,10 +52,13 @@ fn isolated<T: Send>(extra_flags: CloneFlags, work: impl FnOnce() -> anyhow::Res
 }
 
 /// Runs `work` in a mount namespace where the unpacked servers appear to be installed.
-pub(super) fn with_servers<T: Send>(dir: &Path, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+pub(super) fn with_server_packages_mounted<T: Send>(
+    dir: &Path,
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
     fs::create_dir_all(NETNS_DIR)?;
     fs::create_dir_all(TMPFS_DIR)?;
-    isolated(CloneFlags::empty(), || {
+    run_in_new_namespaces(CloneFlags::empty(), || {
         servers::overlay(dir)?;
         work()
     })
@@ -60,7 +66,7 @@ pub(super) fn with_servers<T: Send>(dir: &Path, work: impl FnOnce() -> anyhow::R
 
 /// Starts a command in new mount and network namespaces; loopback is its only interface.
 pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
-    isolated(CloneFlags::CLONE_NEWNET, || {
+    run_in_new_namespaces(CloneFlags::CLONE_NEWNET, || {
         // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
         // mounts over to the new one.
         mount(Some(CGROUPS), NETNS_DIR, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;

@@ -46,7 +46,7 @@ static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(||
 });
 
 /// The line number of the first prefix in a section that matches the test.
-fn position(name: &str, test: &Test) -> Option<usize> {
+fn line_in_section(name: &str, test: &Test) -> Option<usize> {
     let full_name = test.full_name();
     SECTIONS[name]
         .iter()
@@ -55,8 +55,8 @@ fn position(name: &str, test: &Test) -> Option<usize> {
 }
 
 /// Whether a test is listed in `[section]` of the schedule.
-pub(super) fn is_in(section: &str, test: &Test) -> bool {
-    position(section, test).is_some()
+pub(super) fn is_in_section(section: &str, test: &Test) -> bool {
+    line_in_section(section, test).is_some()
 }
 
 /// Fails if a schedule rule matches no test, which indicates a renamed test.
@@ -87,7 +87,7 @@ impl Queue {
         let rank = |test: &Test| {
             let mut found = groups
                 .iter()
-                .filter_map(|(name, group)| Some((position(name, test)?, *group)));
+                .filter_map(|(name, group)| Some((line_in_section(name, test)?, *group)));
             found.next().unwrap_or((usize::MAX, Group::Waiting))
         };
         let mut ranked: Vec<_> = tests.into_iter().map(|test| (rank(&test), test)).collect();

@@ -45,13 +45,15 @@ impl LeaseMirror {
         }
     }
 
-    fn due(&self) -> MutexGuard<'_, BTreeMap<i64, Instant>> {
+    fn lock_renewal_times(&self) -> MutexGuard<'_, BTreeMap<i64, Instant>> {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ensures that these leases exist in the target store. Returns those that have expired in etcd.
     pub(super) async fn copy(&self, ids: impl Iterator<Item = i64>) -> anyhow::Result<BTreeSet<i64>> {
-        let new: BTreeSet<i64> = ids.filter(|id| *id != 0 && !self.due().contains_key(id)).collect();
+        let new: BTreeSet<i64> = ids
+            .filter(|id| *id != 0 && !self.lock_renewal_times().contains_key(id))
+            .collect();
         self.sync_leases(new).await
     }
 
@@ -69,7 +71,7 @@ impl LeaseMirror {
             sleep(POLL_INTERVAL).await;
             let now = Instant::now();
             let due = self
-                .due()
+                .lock_renewal_times()
                 .iter()
                 .filter(|(_, at)| **at <= now)
                 .map(|(id, _)| *id)
@@ -103,7 +105,7 @@ impl LeaseMirror {
     /// Grants or renews a lease in the target store with its full TTL. Returns false if it has expired in
     /// etcd, and lets it expire here too.
     async fn sync_lease(&self, id: i64) -> anyhow::Result<bool> {
-        let is_known = self.due().contains_key(&id);
+        let is_known = self.lock_renewal_times().contains_key(&id);
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let source_ttl = match self.source.call("lease/timetolive", &request).await {
             Ok(LeaseTimeToLiveResponse { granted_ttl, .. }) => Some(granted_ttl),
@@ -112,7 +114,7 @@ impl LeaseMirror {
             Err(error) => return Err(error.into()),
         };
         if source_ttl.is_some_and(|ttl| ttl <= 0) {
-            self.due().remove(&id);
+            self.lock_renewal_times().remove(&id);
             return Ok(false);
         }
         let now = Instant::now();
@@ -129,7 +131,8 @@ impl LeaseMirror {
             let _: Done = self.target.v3("lease/grant", &request).await?;
         }
         let period = Duration::from_secs(ttl.unsigned_abs()) / RENEWALS_PER_TTL;
-        self.due().insert(id, now + period.min(MAX_RENEWAL_INTERVAL));
+        self.lock_renewal_times()
+            .insert(id, now + period.min(MAX_RENEWAL_INTERVAL));
         Ok(true)
     }
 }

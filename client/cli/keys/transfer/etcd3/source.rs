@@ -11,7 +11,7 @@ use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Bytes, ResponseHeader};
 use berth_sdk::{ClientTls, EtcdClient, TlsFiles, V3Error, V3Stream};
 
-use super::{ALL_KEYS, probe};
+use super::{ALL_KEYS, probe_request};
 use crate::args::ImportCommandArgs;
 use crate::exit::Failure;
 use crate::keys::kv::{CliStyle, users};
@@ -87,7 +87,7 @@ impl SourceEtcd {
 
     /// Fetches the source's cluster ID and current revision.
     pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
-        let response = self.call::<RangeResponse>("kv/range", &probe()).await;
+        let response = self.call::<RangeResponse>("kv/range", &probe_request()).await;
         let hint = match &response {
             Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => " without --etcd-user",
             Ok(_) | Err(_) => "",
@@ -97,12 +97,16 @@ impl SourceEtcd {
     }
 
     /// The next response of a watch on all keys. Opens the watch at revision `from` if needed, and drops it on error.
-    pub(super) async fn changes(&self, watch: &mut Option<V3Stream>, from: i64) -> Result<WatchResponse, V3Error> {
+    pub(super) async fn next_watch_response(
+        &self,
+        watch: &mut Option<V3Stream>,
+        from: i64,
+    ) -> Result<WatchResponse, V3Error> {
         let stream = match watch {
             Some(stream) => stream,
             None => {
                 // The probe selects a reachable member and refreshes the auth token.
-                self.call::<RangeResponse>("kv/range", &probe()).await?;
+                self.call::<RangeResponse>("kv/range", &probe_request()).await?;
                 let create_request = Some(WatchCreateRequest {
                     key: Bytes::from_static(ALL_KEYS),
                     range_end: Bytes::from_static(ALL_KEYS),

@@ -30,12 +30,12 @@ fn balancer(services: &SharedServices, port: PortRule) -> Balancer {
     Balancer::new(services.clone(), target)
 }
 
-fn picked(balancer: &Balancer) -> (String, ConnectionGuard) {
+fn pick_instance(balancer: &Balancer) -> (String, ConnectionGuard) {
     let lease = balancer.pick(&BTreeSet::new()).expect("an instance");
     (lease.address().to_string(), lease)
 }
 
-const TWO: [(&str, &str); 3] = [
+const TWO_INSTANCES: [(&str, &str); 3] = [
     ("80-tcp", "10.0.0.1:80"),
     ("80-tcp.0123", "a.example:8000"),
     ("53-udp", "10.0.0.1:53"),
@@ -43,27 +43,27 @@ const TWO: [(&str, &str); 3] = [
 
 #[test]
 fn picks_instance_with_fewest_connections() {
-    let balancer = balancer(&services(&TWO), PortRule::Exactly(80));
-    let (first, one) = picked(&balancer);
-    let (second, other) = picked(&balancer);
+    let balancer = balancer(&services(&TWO_INSTANCES), PortRule::Exactly(80));
+    let (first, one) = pick_instance(&balancer);
+    let (second, other) = pick_instance(&balancer);
     assert_eq!((first.as_str(), second.as_str()), ("10.0.0.1:80", "a.example.:8000"));
     drop(other);
     for _ in 0..3 {
-        assert_eq!(picked(&balancer).0, second, "the first still has a connection");
+        assert_eq!(pick_instance(&balancer).0, second, "the first still has a connection");
     }
     drop(one);
-    assert_eq!(picked(&balancer).0, first, "it has waited longer");
-    assert_eq!(picked(&balancer).0, second);
+    assert_eq!(pick_instance(&balancer).0, first, "it has waited longer");
+    assert_eq!(pick_instance(&balancer).0, second);
     record_result(&balancer, &first, false);
     for _ in 0..3 {
-        assert_eq!(picked(&balancer).0, second, "the first has just failed");
+        assert_eq!(pick_instance(&balancer).0, second, "the first has just failed");
     }
     record_result(&balancer, &first, true);
-    assert_eq!(picked(&balancer).0, first);
+    assert_eq!(pick_instance(&balancer).0, first);
 }
 
 fn record_result(balancer: &Balancer, name: &str, succeeded: bool) {
-    let mut registered = balancer.registered().into_iter();
+    let mut registered = balancer.registered_backends().into_iter();
     let address = registered.find(|address| address.to_string() == name);
     balancer.record_result(&address.expect("it is registered"), succeeded);
 }
@@ -85,9 +85,9 @@ fn port_rule_matches_container_port() {
 #[test]
 fn deregistered_instance_is_drained_only_if_another_exists() {
     let (at_once, later) = (Duration::ZERO, Duration::from_secs(1000));
-    let services = services(&TWO[..1]);
+    let services = services(&TWO_INSTANCES[..1]);
     let balancer = balancer(&services, PortRule::Exactly(80));
-    let (_, lease) = picked(&balancer);
+    let (_, lease) = pick_instance(&balancer);
     let is_cut = || *lease.0.cut.borrow();
     register(&services, &[]);
     assert!(
@@ -96,10 +96,10 @@ fn deregistered_instance_is_drained_only_if_another_exists() {
     );
     register(&services, &[("80-tcp", "10.0.0.2:80")]);
     assert!(balancer.close_drained(later).is_some() && !is_cut(), "still draining");
-    register(&services, &TWO[..1]);
+    register(&services, &TWO_INSTANCES[..1]);
     assert!(balancer.close_drained(at_once).is_none() && !is_cut(), "it is back");
     register(&services, &[("80-tcp", "10.0.0.2:80")]);
     assert!(balancer.close_drained(at_once).is_none() && is_cut());
     drop(lease);
-    assert_eq!(picked(&balancer).0, "10.0.0.2:80");
+    assert_eq!(pick_instance(&balancer).0, "10.0.0.2:80");
 }

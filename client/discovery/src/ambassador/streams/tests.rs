@@ -74,7 +74,7 @@ impl Fixture {
     }
 }
 
-async fn instance() -> (TcpListener, SocketAddr) {
+async fn bind_backend() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let at = listener.local_addr().expect("an address");
     (listener, at)
@@ -88,7 +88,7 @@ fn closed_port() -> (TcpSocket, SocketAddr) {
     (socket, at)
 }
 
-async fn text(stream: &mut TcpStream) -> String {
+async fn read_all_text(stream: &mut TcpStream) -> String {
     let mut text = String::new();
     let read = timeout(TIMEOUT, stream.read_to_string(&mut text)).await;
     read.expect("in time").expect("read");
@@ -98,7 +98,7 @@ async fn text(stream: &mut TcpStream) -> String {
 #[tokio::test]
 async fn half_closed_connections_keep_relaying_and_shutdown_waits() {
     let fixture = Fixture::new(TIMEOUT).await;
-    let (listener, at) = instance().await;
+    let (listener, at) = bind_backend().await;
     fixture.register(&[at]);
     let mut client = fixture.client().await;
     let request = "question".repeat(100_000);
@@ -107,12 +107,12 @@ async fn half_closed_connections_keep_relaying_and_shutdown_waits() {
         client.write_all(request.as_bytes()).await.expect("written");
         client.shutdown().await.expect("closed");
     };
-    let (received, ()) = tokio::join!(text(&mut service), send);
+    let (received, ()) = tokio::join!(read_all_text(&mut service), send);
     assert!(received == request, "{} bytes", received.len());
     fixture.stop.send_replace(true);
     service.write_all(b"answer").await.expect("still open");
     drop(service);
-    assert_eq!(text(&mut client).await, "answer");
+    assert_eq!(read_all_text(&mut client).await, "answer");
     timeout(TIMEOUT, fixture.task).await.expect("in time").expect("ended");
 }
 
@@ -120,7 +120,7 @@ async fn half_closed_connections_keep_relaying_and_shutdown_waits() {
 async fn client_fails_over_to_working_instance() {
     let fixture = Fixture::new(TIMEOUT).await;
     let (_socket, refuses) = closed_port();
-    let ((silent, hangs_up), (listener, talks)) = (instance().await, instance().await);
+    let ((silent, hangs_up), (listener, talks)) = (bind_backend().await, bind_backend().await);
     fixture.register(&[refuses, hangs_up]);
     let mut client = fixture.client().await;
     let accepted = timeout(TIMEOUT, silent.accept()).await.expect("in time");
@@ -130,7 +130,7 @@ async fn client_fails_over_to_working_instance() {
     let (mut service, _) = accepted.expect("accepted");
     service.write_all(b"welcome").await.expect("written");
     drop(service);
-    assert_eq!(text(&mut client).await, "welcome");
+    assert_eq!(read_all_text(&mut client).await, "welcome");
     fixture.task.abort();
 }
 
@@ -140,7 +140,7 @@ async fn client_is_disconnected_when_no_instance_accepts() {
     let (_socket, at) = closed_port();
     for instances in [&[][..], &[at]] {
         fixture.register(instances);
-        assert_eq!(text(&mut fixture.client().await).await, "");
+        assert_eq!(read_all_text(&mut fixture.client().await).await, "");
     }
     fixture.task.abort();
 }

@@ -6,10 +6,10 @@ use super::super::diff::{Batch, DesiredKeys, plan_writes};
 use super::super::instances::Instance;
 use super::super::key_cache::ContainerKeys;
 use super::super::known_keys::{KnownKeys, StoredKey, WrittenKey};
-use super::super::layouts::OwnKey;
+use super::super::layouts::SingleWriterKey;
 
 /// Parses the desired state: one `NAME[+SERVICE]=ADDRESS@CONTAINER` per single-port container.
-fn wanted(containers: &str) -> DesiredKeys {
+fn parse_desired_keys(containers: &str) -> DesiredKeys {
     let mut wanted = ContainerKeys::default();
     for container in containers.split_whitespace() {
         let (names, endpoint) = container.split_once('=').expect("an address");
@@ -24,7 +24,7 @@ fn wanted(containers: &str) -> DesiredKeys {
                 own_name: at == 0,
             });
         }
-        wanted.own.push(OwnKey {
+        wanted.own.push(SingleWriterKey {
             key: format!("/s/_instances/{id}"),
             value: address.to_owned(),
             container: id.to_owned(),
@@ -131,7 +131,7 @@ fn diff_is_written_in_one_batch_per_container() {
         ),
     ] {
         assert_eq!(
-            format_batches(&plan_writes(&wanted(containers), &known_keys(keys, true))),
+            format_batches(&plan_writes(&parse_desired_keys(containers), &known_keys(keys, true))),
             batches,
             "{description}"
         );
@@ -170,7 +170,7 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
         ),
     ] {
         assert_eq!(
-            format_batches(&plan_writes(&wanted(containers), &known_keys(&keys, true))),
+            format_batches(&plan_writes(&parse_desired_keys(containers), &known_keys(&keys, true))),
             batches,
             "{description}"
         );
@@ -181,14 +181,14 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
 fn keys_are_not_leased_without_lease_support() {
     let keys = "one/80-tcp=a@A _instances/A=a@A";
     assert_eq!(
-        format_batches(&plan_writes(&wanted("one=a@A"), &known_keys(keys, false))),
+        format_batches(&plan_writes(&parse_desired_keys("one=a@A"), &known_keys(keys, false))),
         ""
     );
     // The store no longer supports transactions, so each key gets its own TTL.
     let mut before = known_keys(keys, true);
     before.leases = false;
     assert_eq!(
-        format_batches(&plan_writes(&wanted("one=a@A"), &before)),
+        format_batches(&plan_writes(&parse_desired_keys("one=a@A"), &before)),
         "A: one/80 a>a, _instances/A a>a"
     );
 }
@@ -197,7 +197,7 @@ fn keys_are_not_leased_without_lease_support() {
 fn applying_planned_writes_converges() {
     let mut state = known_keys("api/80-tcp=x", true);
     for containers in ["one+api=a@A", "one+api=a@A two+api=b@B api=c@C", "two+api=d@B", ""] {
-        let wanted = wanted(containers);
+        let wanted = parse_desired_keys(containers);
         for batch in plan_writes(&wanted, &state) {
             for write in &batch.writes {
                 let current = state.value(&write.key).map(str::to_owned);

@@ -1,7 +1,7 @@
 //! Tests that container-supplied labels and variables cannot create keys outside the registry directories.
 
 use super::*;
-use crate::announce::layouts::OwnKey;
+use crate::announce::layouts::SingleWriterKey;
 
 /// Injection payloads for paths, query strings, config files and terminals.
 const INJECTION_PAYLOADS: [&str; 14] = [
@@ -64,11 +64,11 @@ fn keys_never_escape_their_directory() {
     };
     for hostile in hostile_containers() {
         let hostile = [hostile];
-        let own = own_keys(&hostile, &layouts, host_settings).into_iter();
+        let own = single_writer_keys(&hostile, &layouts, host_settings).into_iter();
         let own = own.chain(instance_documents(&hostile, host_settings));
         let shared = desired_instances(&hostile, "/services", None).into_iter();
         let keys = own
-            .map(|OwnKey { key, .. }| key)
+            .map(|SingleWriterKey { key, .. }| key)
             .chain(shared.flat_map(|instance| [instance.key, instance.secondary_key]));
         for key in keys {
             let depths = [
@@ -103,7 +103,9 @@ fn traefik_keys_contain_no_string_delimiters() {
         network: "",
     };
     for hostile in hostile_containers() {
-        for OwnKey { key, value, .. } in own_keys(&[hostile], &[RegistryLayout::Traefik], host_settings) {
+        for SingleWriterKey { key, value, .. } in
+            single_writer_keys(&[hostile], &[RegistryLayout::Traefik], host_settings)
+        {
             for text in [key, value] {
                 let is_unsafe = |c: char| c.is_control() || c == '"' || c == '\\';
                 assert!(!text.contains(is_unsafe), "{text:?}");
@@ -124,7 +126,7 @@ fn traefik_layout_writes_servers_and_rules() {
         network: "",
     };
     let keys = |web: &Registration| -> Vec<String> {
-        let keys = own_keys(std::slice::from_ref(web), &[RegistryLayout::Traefik], host_settings);
+        let keys = single_writer_keys(std::slice::from_ref(web), &[RegistryLayout::Traefik], host_settings);
         let keys = keys.into_iter().map(|own| format!("{}={}", own.key, own.value));
         keys.map(|key| key.replace(&web.container_id[..12], "ID")).collect()
     };

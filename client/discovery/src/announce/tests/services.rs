@@ -51,12 +51,15 @@ async fn each_container_of_a_service_gets_a_key() {
     harness.announcer.abort();
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
     harness.set_containers(&[two.clone(), again]);
-    let before = store.count("refresh=true");
-    wait_until("refresh", || store.count("refresh=true") > before + 8).await;
+    let before = store.count_requests_containing("refresh=true");
+    wait_until("refresh", || {
+        store.count_requests_containing("refresh=true") > before + 8
+    })
+    .await;
     wait_for_service_keys(&store, &[(API, "10.0.0.4"), (&secondary_key(&two), "10.0.0.3")]).await;
     harness.set_containers(std::slice::from_ref(&two));
     wait_for_service_keys(&store, &[(API, "10.0.0.3")]).await;
-    assert_eq!(store.count(&format!("DELETE /v2/keys{API}?")), 0);
+    assert_eq!(store.count_requests_containing(&format!("DELETE /v2/keys{API}?")), 0);
     harness.stop().await;
     wait_for_service_keys(&store, &[]).await;
 }
@@ -97,7 +100,7 @@ async fn primary_key_is_handed_over_once_on_shutdown() {
     wait_for_service_keys(&store, &[(API, "10.0.1.2")]).await;
     // The primary key never pointed at the second container, which was also being removed.
     assert_eq!(
-        store.count(&format!(
+        store.count_requests_containing(&format!(
             "PUT /v2/keys{API}?prevValue=10.0.0.2:80 ttl=1&value=10.0.0.3:80"
         )),
         0

@@ -112,7 +112,7 @@ async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>)
             .compare_exchange(DROP_ONE_RESPONSE, FORWARD_ALL, Ordering::SeqCst, Ordering::SeqCst)
             .is_ok();
     if drop_response {
-        store.write_all(&request(&mut stream).await?).await.ok()?;
+        store.write_all(&read_http_request(&mut stream).await?).await.ok()?;
         // Wait for the response, which proves that the transaction was applied, but do not forward it.
         store.read_u8().await.ok()?;
         return None;
@@ -121,7 +121,7 @@ async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>)
 }
 
 /// Reads a complete HTTP request.
-async fn request(stream: &mut TcpStream) -> Option<Vec<u8>> {
+async fn read_http_request(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut request = Vec::new();
     loop {
         stream.read_buf(&mut request).await.ok().filter(|read| *read > 0)?;

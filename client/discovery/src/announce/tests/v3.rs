@@ -46,7 +46,7 @@ async fn wait_for_v3_keys(store: &RealStore, wanted: &[&str]) -> Vec<KeyValue> {
     }
 }
 
-async fn call(store: &RealStore, path: &str, request: &impl Json) {
+async fn call_v3(store: &RealStore, path: &str, request: &impl Json) {
     let response = store.client.v3::<Done>(path, request).await;
     response.expect("a response");
 }
@@ -65,10 +65,10 @@ async fn v3_keys_track_containers_and_are_restored() {
         key: FIRST_KEY.as_bytes().into(),
         ..Default::default()
     };
-    call(&store, "kv/deleterange", &removal).await;
+    call_v3(&store, "kv/deleterange", &removal).await;
     let second = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     assert_eq!(second[1], first[1], "a renewal does not rewrite existing keys");
-    call(&store, "lease/revoke", &LeaseId { id }).await;
+    call_v3(&store, "lease/revoke", &LeaseId { id }).await;
     wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
 
     harness.set_containers(&two_containers()[..1]);
@@ -102,7 +102,7 @@ async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
         key: FIRST_KEY.as_bytes().into(),
         ..Default::default()
     };
-    call(&store, "kv/put", &taken).await;
+    call_v3(&store, "kv/put", &taken).await;
     harness.set_containers(&two_containers()[1..]);
     wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     harness.stop().await;

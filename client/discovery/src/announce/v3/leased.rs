@@ -85,7 +85,7 @@ impl LeasedKeys {
         if self.state == LeaseState::Absent {
             self.grant().await?;
         }
-        let writes = self.writes(wanted);
+        let writes = self.plan_writes(wanted);
         let mut result = Ok(());
         // Write each layout separately, since the user may have permissions for only one. Their keys differ
         // in the first byte.
@@ -103,7 +103,7 @@ impl LeasedKeys {
     }
 
     /// The puts and deletes needed to reach the desired state, sorted by key.
-    fn writes<'a>(&self, wanted: &DesiredValues<'a>) -> Vec<Write<'a>> {
+    fn plan_writes<'a>(&self, wanted: &DesiredValues<'a>) -> Vec<Write<'a>> {
         let is_current = |key: &str, value: &str| self.written.get(key).and_then(Option::as_deref) == Some(value);
         let puts = wanted.iter().filter(|(key, value)| !is_current(key, value));
         let puts = puts.map(|(key, value)| ((*key).to_owned(), Some(*value)));
@@ -119,7 +119,7 @@ impl LeasedKeys {
         }
         let operations = writes.iter().map(|(key, value)| match value {
             Some(value) => put(key, value, self.lease),
-            None => delete_own(key, self.lease),
+            None => delete_if_on_lease(key, self.lease),
         });
         let request = TxnRequest {
             success: operations.collect(),
@@ -193,7 +193,7 @@ fn put(key: &str, value: &str, lease: i64) -> RequestOp {
 }
 
 /// Deletes the key only if it is on this lease: a moved container's new host writes the same key under its own lease.
-fn delete_own(key: &str, lease: i64) -> RequestOp {
+fn delete_if_on_lease(key: &str, lease: i64) -> RequestOp {
     let is_own = Compare {
         key: key.to_owned().into(),
         target: CompareTarget::Lease as i32,
@@ -206,6 +206,6 @@ fn delete_own(key: &str, lease: i64) -> RequestOp {
     };
     RequestOp::from(TxnRequest {
         compare: vec![is_own],
-        ..TxnRequest::only(delete)
+        ..TxnRequest::with_single_operation(delete)
     })
 }

@@ -110,12 +110,12 @@ fn reply(cache: &SharedServices, question: &[u8], is_tcp: bool) -> Message {
     Message::from_vec(&bytes).expect("a message")
 }
 
-fn data(records: &[Record]) -> Vec<String> {
+fn format_record_data(records: &[Record]) -> Vec<String> {
     records.iter().map(|record| record.data.to_string()).collect()
 }
 
 /// Runs a query and formats the response code and answer records as one line.
-fn check(cache: &SharedServices, name: &str, kind: RecordType) -> String {
+fn query_summary(cache: &SharedServices, name: &str, kind: RecordType) -> String {
     let message = reply(cache, &build_query(name, kind, None), false);
     let code = message.metadata.response_code;
     let is_empty = message.answers.is_empty();
@@ -129,7 +129,7 @@ fn check(cache: &SharedServices, name: &str, kind: RecordType) -> String {
     for record in message.answers.iter().chain(&message.authorities) {
         assert_eq!(record.ttl, 0);
     }
-    format!("{code:?} {}", data(&message.answers).join(", "))
+    format!("{code:?} {}", format_record_data(&message.answers).join(", "))
 }
 
 #[test]
@@ -166,12 +166,12 @@ fn queries_return_expected_records() {
         ("web.", RecordType::A, "Refused "),
         (".", RecordType::NS, "Refused "),
     ] {
-        assert_eq!(check(&cache, name, kind), wanted, "{name} {kind}");
+        assert_eq!(query_summary(&cache, name, kind), wanted, "{name} {kind}");
     }
-    assert!(check(&cache, "berth.", RecordType::SOA).ends_with(" 3600 3600 3600 0"));
+    assert!(query_summary(&cache, "berth.", RecordType::SOA).ends_with(" 3600 3600 3600 0"));
     let unread = SharedServices::new("/services");
-    assert_eq!(check(&unread, "web.berth.", RecordType::A), "ServFail ");
-    assert_eq!(check(&unread, "web.example.", RecordType::A), "Refused ");
+    assert_eq!(query_summary(&unread, "web.berth.", RecordType::A), "ServFail ");
+    assert_eq!(query_summary(&unread, "web.example.", RecordType::A), "Refused ");
 }
 
 #[test]
@@ -183,18 +183,21 @@ fn srv_targets_resolve() {
         "0 1 80 10-0-0-3.Web.berth.",
         "0 1 5353 fd00-0-0-0-0-0-0-1.Web.berth.",
     ];
-    assert_eq!(data(&message.answers), wanted);
-    assert_eq!(data(&message.additionals), ["10.0.0.2", "10.0.0.3", "fd00::1"]);
+    assert_eq!(format_record_data(&message.answers), wanted);
+    assert_eq!(
+        format_record_data(&message.additionals),
+        ["10.0.0.2", "10.0.0.3", "fd00::1"]
+    );
     for record in &message.additionals {
         let alone = reply(
             &cache,
             &build_query(&record.name.to_ascii(), record.record_type(), None),
             false,
         );
-        assert_eq!(data(&alone.answers), [record.data.to_string()]);
+        assert_eq!(format_record_data(&alone.answers), [record.data.to_string()]);
     }
     let question = build_query("_80._tcp.web.berth.", RecordType::SRV, None);
-    let first = |message: Message| data(&message.answers)[0].clone();
+    let first = |message: Message| format_record_data(&message.answers)[0].clone();
     let firsts = [(); 3].map(|()| first(reply(&cache, &question, false)));
     assert!(firsts[0] != firsts[1] && firsts[0] == firsts[2], "{firsts:?}");
 }
@@ -262,7 +265,7 @@ fn hostnames_are_resolved_before_responding() {
         panic!("no answer")
     };
     let ports = Message::from_vec(&ports).expect("a message");
-    assert_eq!(data(&ports.additionals), ["10.3.0.1", "::1"]);
+    assert_eq!(format_record_data(&ports.additionals), ["10.3.0.1", "::1"]);
 }
 
 #[test]
@@ -319,9 +322,9 @@ fn instances_are_found_by_name_and_tag() {
         ("3.0.0.10.in-addr.arpa.", RecordType::PTR, "NoError web2.web.berth."),
         ("9.0.0.10.in-addr.arpa.", RecordType::PTR, "Refused "),
     ] {
-        assert_eq!(check(&cache, name, kind), wanted, "{name} {kind}");
+        assert_eq!(query_summary(&cache, name, kind), wanted, "{name} {kind}");
     }
-    let texts = check(&cache, "web1.web.berth.", RecordType::TXT);
+    let texts = query_summary(&cache, "web1.web.berth.", RecordType::TXT);
     for part in ["name=web1", "id=012345678002", "tag=blue", "tag=all", "region=eu"] {
         assert!(texts.contains(part), "{part} in {texts}");
     }
@@ -331,7 +334,7 @@ fn instances_are_found_by_name_and_tag() {
 #[test]
 fn status_record_reports_cache_staleness() {
     let cache = SharedServices::new("/services");
-    let state = |cache: &SharedServices| check(cache, "_status.berth.", RecordType::TXT);
+    let state = |cache: &SharedServices| query_summary(cache, "_status.berth.", RecordType::TXT);
     assert!(state(&cache).contains("state=unread"));
     cache.replace(None);
     assert!(state(&cache).contains("state=current"));
@@ -357,7 +360,9 @@ fn only_addresses_reachable_by_the_client_are_returned() {
         _ => None,
     };
     let ask = |name: &str, kind| match query_locally(&cache, &build_query(name, kind, None), false, Some(&reach)) {
-        QueryOutcome::Answer(bytes) => data(&Message::from_vec(&bytes).expect("a message").answers).join(", "),
+        QueryOutcome::Answer(bytes) => {
+            format_record_data(&Message::from_vec(&bytes).expect("a message").answers).join(", ")
+        }
         other @ (QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore) => {
             format!("{other:?}")
         }
@@ -386,7 +391,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
         |nodes: Value| -> Node { serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory") };
     let cache = SharedServices::new("/services");
     cache.replace(Some(&listed(json!([key]))));
-    let own = crate::reachability::own_network();
+    let own = crate::reachability::own_network_namespace_id();
     for (network, is_local, wanted) in [
         ("far:1", true, ""),
         ("far:1", false, "127.0.0.9"),
@@ -400,7 +405,11 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
         };
         let message = Message::from_vec(&bytes).expect("a message");
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
-        assert_eq!(data(&message.answers).join(" "), wanted, "{network} {is_local}");
+        assert_eq!(
+            format_record_data(&message.answers).join(" "),
+            wanted,
+            "{network} {is_local}"
+        );
         let remark = message.edns.expect("EDNS").option(EXTENDED_ERROR.into()).cloned();
         let says = |text: &[u8]| String::from_utf8_lossy(text).contains("only h2 reaches 127.0.0.9:80");
         let is_explained = matches!(remark, Some(EdnsOption::Unknown(_, text)) if says(&text));

@@ -21,7 +21,7 @@ impl Actions {
             actions.shared.resolvers.stop(&container.id);
             actions.shared.service_links.stop(&container.id);
             actions.shared.relays.stop(&container.id);
-            actions.undo(&container, Launcher::release);
+            actions.undo_host_setup(&container, Launcher::release);
             let shared = &actions.shared;
             shared.roots.schedule_close(&container.id, &shared.runtime);
             let attached = container.run.place.iter().flat_map(NetworkState::addresses);
@@ -52,17 +52,17 @@ impl Actions {
 
     /// Also called for containers whose exit was never observed.
     pub(crate) fn clean_blocking(&self, container: &Container) {
-        self.undo(container, Launcher::cleanup);
+        self.undo_host_setup(container, Launcher::cleanup);
     }
 
-    fn undo(&self, container: &Container, undo: fn(&Launcher, &Plan) -> Result<(), ExecError>) {
+    fn undo_host_setup(&self, container: &Container, undo: fn(&Launcher, &Plan) -> Result<(), ExecError>) {
         let id = &container.id;
         if let Some(plan) = &container.run.plan
             && let Err(error) = undo(&self.shared.launcher, plan)
         {
             tracing::error!(container = id, %error, "cannot clean up an exited container");
         }
-        if let Err(error) = self.shared.launcher.forget(id) {
+        if let Err(error) = self.shared.launcher.forget_container(id) {
             tracing::warn!(container = id, %error, "cannot drop an exited container from the keeper");
         }
         self.shared.volumes.release(id);
@@ -70,7 +70,7 @@ impl Actions {
 
     /// Renames the container's directory for deletion, then sends `Hidden`. Waits for current users of its
     /// files and blocks new ones until then.
-    pub(crate) fn hide(&self, container: &Arc<Container>) {
+    pub(crate) fn rename_dir_for_deletion(&self, container: &Arc<Container>) {
         let (actions, id) = (self.clone(), container.id.clone());
         let has_run = container.run.started_at != 0;
         self.shared.runtime.spawn_blocking(move || {
@@ -118,7 +118,7 @@ impl Actions {
         } else {
             Ok(())
         };
-        if let Err(error) = killed.and_then(|()| self.shared.launcher.forget(id)) {
+        if let Err(error) = killed.and_then(|()| self.shared.launcher.forget_container(id)) {
             tracing::error!(container = id, %error, "cannot kill a stray container");
         }
     }

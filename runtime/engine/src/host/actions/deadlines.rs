@@ -13,8 +13,8 @@ use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
     /// Asks the `StartGate` whether a container may start, and returns its fencing deadline.
-    pub(super) fn admit(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
-        if self.shared.gate.as_ref().is_some_and(|gate| gate.is_leaving(id)) {
+    pub(super) fn check_start_allowed(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
+        if self.shared.gate.as_ref().is_some_and(|gate| gate.is_moving_away(id)) {
             return Err(LaunchFailure {
                 message: "the container is moving to another host, and does not start on this one".to_owned(),
                 kind: LaunchFailureKind::Host,
@@ -25,7 +25,7 @@ impl Actions {
 
     /// The container's fencing deadline, if any. Fails if it has passed.
     pub(crate) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
-        let deadline = self.shared.gate.as_ref().and_then(|gate| gate.deadline(id));
+        let deadline = self.shared.gate.as_ref().and_then(|gate| gate.fencing_deadline(id));
         if deadline.is_some_and(|deadline| deadline <= since_boot()) {
             return Err(LaunchFailure {
                 message: "the container has the label berth.single, and the cluster has not confirmed that it belongs to this host"
@@ -48,13 +48,13 @@ impl Actions {
     /// Spawns a task that forwards deadline extensions to the keeper.
     pub(crate) fn follow_deadlines(&self) {
         if let Some(gate) = &self.shared.gate {
-            let following = follow(Arc::downgrade(&self.shared), gate.deadlines());
+            let following = forward_deadline_updates(Arc::downgrade(&self.shared), gate.watch_fencing_deadlines());
             self.shared.runtime.spawn(following);
         }
     }
 }
 
-async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
+async fn forward_deadline_updates(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
     let mut before = BTreeMap::new();
     // The lease may have been renewed before the engine started.
     deadlines.mark_changed();
@@ -64,7 +64,11 @@ async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<St
         let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
         // Containers started since the last renewal are not in the previous map.
-        changes.extend(without_deadline(&shared).into_iter().map(|id| (id, None)));
+        changes.extend(
+            take_containers_with_cleared_deadline(&shared)
+                .into_iter()
+                .map(|id| (id, None)),
+        );
         changes.extend(current.into_iter().map(|(id, deadline)| (id, Some(deadline))));
         let update = tokio::task::spawn_blocking(move || {
             for (id, deadline) in changes {
@@ -78,13 +82,18 @@ async fn follow(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<St
 }
 
 /// The containers that have started with a deadline, and no longer have one. Each is returned once.
-fn without_deadline(shared: &Shared) -> Vec<String> {
+fn take_containers_with_cleared_deadline(shared: &Shared) -> Vec<String> {
     let started = shared
         .with_deadline
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .clone();
-    let is_lifted = |id: &String| shared.gate.as_ref().is_some_and(|gate| gate.deadline(id).is_none());
+    let is_lifted = |id: &String| {
+        shared
+            .gate
+            .as_ref()
+            .is_some_and(|gate| gate.fencing_deadline(id).is_none())
+    };
     let lifted: Vec<String> = started.into_iter().filter(is_lifted).collect();
     let mut started = shared.with_deadline.lock().unwrap_or_else(PoisonError::into_inner);
     started.retain(|id| !lifted.contains(id));

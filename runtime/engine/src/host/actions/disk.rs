@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_images::ImageStore;
 
 use super::Actions;
-use crate::host::sizes::size;
+use crate::host::sizes::directory_size;
 use crate::model::error::Failure;
 
 /// The overlay upper directory, relative to the container's directory.
@@ -16,14 +16,15 @@ impl Actions {
     /// Size of a container's writable layer, in bytes.
     pub(crate) async fn writable_layer_size(&self, id: &str) -> Result<u64, Failure> {
         let (actions, id) = (self.clone(), id.to_owned());
-        self.blocking(move || size(&actions.directory(&id).join(UPPER))).await
+        self.blocking(move || directory_size(&actions.directory(&id).join(UPPER)))
+            .await
     }
 
     /// Sizes of several containers' writable layers, in bytes.
     pub(crate) async fn writable_layer_sizes(&self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
         let actions = self.clone();
         self.blocking(move || {
-            let sizes = ids.iter().map(|id| size(&actions.directory(id).join(UPPER)));
+            let sizes = ids.iter().map(|id| directory_size(&actions.directory(id).join(UPPER)));
             sizes.collect()
         })
         .await

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Actions, report};
+use super::{Actions, send_to_event_loop};
 use crate::model::container::Container;
 use crate::model::drain::{drain_time, open_connections};
 use crate::model::inputs::Input;
-use crate::model::registration::{Confirmed, InstanceState, Registration};
+use crate::model::registration::{InstanceState, LastAnnounceResult, Registration};
 
 /// Timeout for deregistration. An unavailable store must not block a stop; the keys are then deleted later or
 /// expire by TTL.
@@ -26,7 +26,12 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 impl Actions {
     /// Waits for the announcer to deregister the container, then for its connections up to the time in its
     /// drain label. Sends `Drained`.
-    pub(crate) fn drain(&self, container: &Arc<Container>, number: u64, mut confirmed: watch::Receiver<Confirmed>) {
+    pub(crate) fn drain(
+        &self,
+        container: &Arc<Container>,
+        number: u64,
+        mut confirmed: watch::Receiver<LastAnnounceResult>,
+    ) {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
         self.shared.runtime.spawn(async move {
             let id = &container.id;
@@ -46,7 +51,7 @@ impl Actions {
                 wait_until_idle(&container, time).await;
             }
             let id = id.clone();
-            report(&inputs, Input::Drained { id, number }).await;
+            send_to_event_loop(&inputs, Input::Drained { id, number }).await;
         });
     }
 }
@@ -65,7 +70,7 @@ async fn wait_until_idle(container: &Container, time: Duration) {
             return;
         }
         sleep(POLL_INTERVAL.min(deadline - now)).await;
-        match connections(container.run.pid, &ports).await {
+        match count_connections(container.run.pid, &ports).await {
             None => return,
             Some(0) => {}
             Some(_) => last_seen = Instant::now(),
@@ -74,7 +79,7 @@ async fn wait_until_idle(container: &Container, time: Duration) {
 }
 
 /// Number of open connections to the container's ports; `None` if it has exited.
-async fn connections(pid: i64, ports: &[u16]) -> Option<usize> {
+async fn count_connections(pid: i64, ports: &[u16]) -> Option<usize> {
     let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await.ok()?;
     // A kernel may have no IPv6.
     let table6 = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await;

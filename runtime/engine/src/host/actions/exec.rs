@@ -7,7 +7,7 @@ use berth_plan::{ExecPlacement, ExecSpec};
 
 use super::interpreter::exec_failure;
 use super::launch::{host_failure, plan_failure};
-use super::{Actions, report};
+use super::{Actions, send_to_event_loop};
 use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::Input;
@@ -25,7 +25,7 @@ impl Actions {
             Ok(pid) => Ok(*pid),
             Err(failure) => Err(exec_exit_code(failure.kind)),
         };
-        report(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
+        send_to_event_loop(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
         launched.map(drop).map_err(|failure| {
             // The container may have exited before its exit event arrived.
             if failure.kind == LaunchFailureKind::Host && has_exited(pid) {
@@ -39,7 +39,7 @@ impl Actions {
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
         // PID reuse is harmless here: the keeper would no longer know the container and reject the exec.
-        let root = Root::of_process(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
+        let root = Root::from_pid(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
         let placement = ExecPlacement {
             passwd: accounts.passwd,
@@ -58,7 +58,7 @@ impl Actions {
     pub(crate) async fn exec_failed(&self, id: &str) {
         let result = Err(exec_exit_code(LaunchFailureKind::Host));
         let id = id.to_owned();
-        report(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
+        send_to_event_loop(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
     }
 }
 

@@ -24,7 +24,7 @@ impl Actions {
                 if let MountSource::Host { path: file, .. } = &mount.source
                     && file.is_file()
                 {
-                    let directory = Root::at(file.parent()?).ok()?;
+                    let directory = Root::from_host_path(file.parent()?).ok()?;
                     return directory
                         .read_prefix(&Path::new("/").join(file.file_name()?), HEADER_BYTES)
                         .ok()?;

@@ -8,7 +8,7 @@ use berth_plan::{MountSource, UserMount};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Actions, report};
+use super::{Actions, send_to_event_loop};
 use crate::host::stuck::{self, StuckProcess};
 use crate::model::container::{Container, RunState};
 use crate::model::inputs::Input;
@@ -33,7 +33,7 @@ impl Actions {
                 reason = actions.stuck_reason(&container) => reason,
             };
             let id = container.id.clone();
-            report(&actions.shared.inputs, Input::Stuck { id, exits, reason }).await;
+            send_to_event_loop(&actions.shared.inputs, Input::Stuck { id, exits, reason }).await;
         });
     }
 
@@ -43,7 +43,7 @@ impl Actions {
         sleep(BLOCKED_IO_TIMEOUT).await;
         loop {
             if let Some(process) = self.stuck_process(container).await {
-                return describe(&process, &container.spec.mounts);
+                return describe_stuck_process(&process, &container.spec.mounts);
             }
             if started.elapsed() >= EXIT_TIMEOUT {
                 return format!("timed out after {} seconds", EXIT_TIMEOUT.as_secs());
@@ -60,7 +60,7 @@ impl Actions {
     }
 }
 
-fn describe(process: &StuckProcess, mounts: &[UserMount]) -> String {
+fn describe_stuck_process(process: &StuckProcess, mounts: &[UserMount]) -> String {
     let StuckProcess { pid, name, file } = process;
     let Some(file) = file else {
         return format!("process {pid} ({name}) waits for storage that is not responding");

@@ -16,9 +16,9 @@ use crate::host::logs::LogTarget;
 use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, NetworkState, PortMapping};
-use crate::model::endpoints::published;
+use crate::model::endpoints::to_published_ports;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
-use crate::model::inputs::{Input, Launched, Recorded};
+use crate::model::inputs::{Input, Launched, PersistedLaunch};
 
 const HOSTS: &str = "/etc/hosts";
 
@@ -54,9 +54,9 @@ impl Actions {
         });
     }
 
-    fn launch_blocking(&self, container: &Container) -> Result<(Launched, Recorded), LaunchFailure> {
+    fn launch_blocking(&self, container: &Container) -> Result<(Launched, PersistedLaunch), LaunchFailure> {
         let shared = &self.shared;
-        let deadline = self.admit(&container.id)?;
+        let deadline = self.check_start_allowed(&container.id)?;
         let _in_progress = shared.starts.begin();
         let directory = self.directory(&container.id);
         if let Some(target) = LogTarget::for_container(container) {
@@ -80,7 +80,7 @@ impl Actions {
         let placement = self.placement(container, directory, accounts, &ports)?;
         let facts = shared.current_host_info();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
-        let recorded = self.record(&container.id, &plan, ports.clone())?;
+        let recorded = self.persist_launch_plan(&container.id, &plan, ports.clone())?;
         // Do this before the start, since the container may exit immediately.
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
@@ -99,7 +99,7 @@ impl Actions {
         shared
             .service_links
             .serve(&container.id, services, shared.relays.slots());
-        self.relay(container, &ports);
+        self.start_port_proxies(container, &ports);
         let launched = Launched {
             pid: i64::from(started.pid),
             started_at: clock::nanos(started.started_at),
@@ -121,7 +121,7 @@ impl Actions {
         let state = container.run.place.iter();
         let endpoint = state.flat_map(NetworkState::endpoints).next().cloned();
         let needs_namespace = matches!(container.spec.network, Network::Bridge | Network::None);
-        let users = self.users_of(container).map(UserRemap::map);
+        let users = self.user_namespace_of(container).map(UserRemap::map);
         needs_namespace.then(|| PendingNetwork::start(endpoint, users))
     }
 
@@ -147,7 +147,7 @@ impl Actions {
             volatile,
             label: berth_plan::mount_label(&container.spec, &self.shared.facts).map(ToOwned::to_owned),
         };
-        match self.users_of(container) {
+        match self.user_namespace_of(container) {
             Some(users) => Root::mount_idmapped(&layers, users),
             None => Root::mount(&layers),
         }
@@ -185,7 +185,7 @@ impl Actions {
             let path = &container.spec.working_dir;
             match root.metadata(path, true)? {
                 None => {
-                    let users = actions.users_of(&container);
+                    let users = actions.user_namespace_of(&container);
                     let owner = users.map_or((0, 0), |users| users.map().root());
                     root.create_dir_all(path, owner)?;
                     Ok(())
@@ -203,14 +203,14 @@ impl Actions {
     }
 
     /// The container's user namespace, if its users are remapped.
-    pub(crate) fn users_of(&self, container: &Container) -> Option<&UserRemap> {
+    pub(crate) fn user_namespace_of(&self, container: &Container) -> Option<&UserRemap> {
         let users = self.shared.users.as_ref();
         users.filter(|_| !container.spec.host_users)
     }
 
     /// The container's remapped UID and GID ranges, for file ownership on disk.
-    pub(crate) fn ids_of(&self, container: &Container) -> Option<IdMapping> {
-        let map = self.users_of(container)?.map();
+    pub(crate) fn id_mapping_of(&self, container: &Container) -> Option<IdMapping> {
+        let map = self.user_namespace_of(container)?.map();
         Some(IdMapping {
             first_user: map.users.first,
             users: map.users.count,
@@ -220,7 +220,12 @@ impl Actions {
     }
 
     /// Persists the plan's host steps, so that they can be undone, and waits for the write.
-    fn record(&self, id: &str, plan: &Plan, ports: Vec<PortMapping>) -> Result<Recorded, LaunchFailure> {
+    fn persist_launch_plan(
+        &self,
+        id: &str,
+        plan: &Plan,
+        ports: Vec<PortMapping>,
+    ) -> Result<PersistedLaunch, LaunchFailure> {
         let stopping = || LaunchFailure {
             message: "the engine is shutting down".to_owned(),
             kind: LaunchFailureKind::Host,
@@ -280,7 +285,7 @@ impl Actions {
                 Network::Bridge | Network::None | Network::Joined => String::new(),
             },
             cgroup_parent: self.shared.cgroup_parent.clone(),
-            ports: published(ports),
+            ports: to_published_ports(ports),
             devices,
             joined_dir: container.spec.network_of.as_ref().map(|id| self.directory(id)),
             volumes_dir: shared.volumes.root().to_owned(),

@@ -65,8 +65,8 @@ impl Actions {
                     ..
                 } => {
                     if *make {
-                        let owner = self.users_of(container).map(|users| users.map().root());
-                        create_missing_dirs(path, owner).map_err(|error| failed(mount, &error))?;
+                        let owner = self.user_namespace_of(container).map(|users| users.map().root());
+                        create_missing_dirs(path, owner).map_err(|error| mount_failure(mount, &error))?;
                     }
                     // Near the engine's data directory, slave propagation is a default and not the user's
                     // request, so it need not work.
@@ -88,7 +88,7 @@ impl Actions {
                         })?;
                     if volume.copy && container.run.started_at == 0 {
                         self.populate_volume(&volume.name, root, &mount.target)
-                            .map_err(|error| failed(mount, &error))?;
+                            .map_err(|error| mount_failure(mount, &error))?;
                     }
                 }
                 MountSource::Tmpfs { .. } => {}
@@ -109,13 +109,15 @@ impl Actions {
     /// Deletes, in the background, the leftover files of volumes that a previous engine removed.
     pub(crate) fn sweep_volumes(&self) {
         let shared = Arc::clone(&self.shared);
-        self.shared.runtime.spawn_blocking(move || shared.volumes.sweep());
+        self.shared
+            .runtime
+            .spawn_blocking(move || shared.volumes.delete_leftovers());
     }
 
     /// Populates an empty volume from the image's directory at the mount point, including its owner and mode.
     fn populate_volume(&self, name: &str, root: &Root, target: &Path) -> io::Result<()> {
         self.shared.volumes.populate(name, |to| {
-            let Some(source) = root.directory(target)? else {
+            let Some(source) = root.open_directory(target)? else {
                 return Ok(false);
             };
             let copied = berth_images::copy_tree(source, to);
@@ -150,7 +152,7 @@ fn create_missing_dirs(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()>
         .try_for_each(|directory| std::os::unix::fs::lchown(directory, Some(user), Some(group)))
 }
 
-fn failed(mount: &UserMount, error: &io::Error) -> LaunchFailure {
+fn mount_failure(mount: &UserMount, error: &io::Error) -> LaunchFailure {
     LaunchFailure {
         message: format!("preparing the mount at {}: {error}", mount.target.display()),
         kind: LaunchFailureKind::Host,

@@ -11,16 +11,16 @@ use berth_plan::{Endpoint, port_steps};
 use super::Actions;
 use super::launch::choose_ports;
 use crate::model::container::{Address, Container, NetworkState, PortMapping};
-use crate::model::endpoints::published;
+use crate::model::endpoints::to_published_ports;
 use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
-use crate::model::networks::{Network, NetworkSpec, mac_of};
+use crate::model::networks::{Network, NetworkSpec, mac_from_ipv4};
 
 /// World-readable.
 const FILE_MODE: u32 = 0o644;
 
 /// Host configuration of a network; `mtu` is the engine's default.
-pub(crate) fn config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
+pub(crate) fn host_network_config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
     NetworkConfig {
         bridge: BridgeConfig {
             name: network.bridge.clone(),
@@ -41,7 +41,7 @@ impl Actions {
             let result = actions
                 .shared
                 .launcher
-                .add_network(&config(&network, actions.shared.mtu));
+                .add_network(&host_network_config(&network, actions.shared.mtu));
             Input::Network(NetworkInput::Created {
                 id: network.id,
                 result,
@@ -54,7 +54,11 @@ impl Actions {
 
     /// Recreates a stored network on the host.
     pub(crate) fn restore_network(&self, network: &Network) {
-        if let Err(error) = self.shared.launcher.add_network(&config(network, self.shared.mtu)) {
+        if let Err(error) = self
+            .shared
+            .launcher
+            .add_network(&host_network_config(network, self.shared.mtu))
+        {
             tracing::error!(network = network.name, %error, "cannot restore network");
         }
     }
@@ -86,7 +90,7 @@ impl Actions {
         let launcher = &self.shared.launcher;
         let pid = running_pid(container)?;
         if let Some(endpoint) = &address.endpoint {
-            launcher.join(&container.id, pid, endpoint)?;
+            launcher.connect_endpoint(&container.id, pid, endpoint)?;
             let published = match self.check_running(&container.id) {
                 Ok(()) if endpoint.routed => self.publish_ports(container),
                 Ok(()) => Ok(()),
@@ -94,13 +98,13 @@ impl Actions {
             };
             if let Err(failure) = published {
                 // Roll back the endpoint if the PID was reused or the ports could not be published.
-                if let Err(error) = launcher.leave(endpoint) {
+                if let Err(error) = launcher.disconnect_endpoint(endpoint) {
                     tracing::error!(container = container.id, %error, "cannot roll back network endpoint");
                 }
                 return Err(failure);
             }
         }
-        if !address.is_default_bridge() && !self.shared.resolvers.serves(&container.id) {
+        if !address.is_default_bridge() && !self.shared.resolvers.has_resolver(&container.id) {
             self.reopen_dns(container);
             let path = self.directory(&container.id).join("resolv.conf");
             let host = resolv_conf(false);
@@ -127,8 +131,8 @@ impl Actions {
     fn leave_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
         let launcher = &self.shared.launcher;
         if let Some(removed) = &address.endpoint {
-            self.shared.relays.leave(&container.id, removed.address);
-            launcher.leave(removed)?;
+            self.shared.relays.stop_if_forwarding_to(&container.id, removed.address);
+            launcher.disconnect_endpoint(removed)?;
             if removed.routed {
                 launcher.release_ports(&container.id);
             }
@@ -173,9 +177,9 @@ impl Actions {
             recorded,
         }));
         done.recv().map_err(|_| Failure::Stopping)??;
-        let steps = port_steps(&published(&ports), endpoint);
+        let steps = port_steps(&to_published_ports(&ports), endpoint);
         self.shared.launcher.publish(&container.id, &steps)?;
-        self.relay(container, &ports);
+        self.start_port_proxies(container, &ports);
         Ok(())
     }
 
@@ -210,7 +214,7 @@ impl Actions {
     }
 
     /// Starts userland proxies for the published IPv6 ports that the kernel does not forward.
-    pub(crate) fn relay(&self, container: &Container, ports: &[PortMapping]) {
+    pub(crate) fn start_port_proxies(&self, container: &Container, ports: &[PortMapping]) {
         let endpoint = container.run.place.iter().flat_map(NetworkState::endpoints).next();
         let sockets = self.shared.launcher.take_relays(&container.id);
         let (Some(endpoint), false) = (endpoint, sockets.is_empty()) else {
@@ -317,7 +321,7 @@ impl Actions {
 
 impl Actions {
     /// Reopens the listeners for a running container's linked services.
-    pub(crate) fn reopen_services(&self, container: &Container) {
+    pub(crate) fn reopen_service_link_listeners(&self, container: &Container) {
         let ports = container.run.place.as_ref().map(|state| state.services.as_slice());
         let Some(ports) = ports.filter(|ports| !ports.is_empty()) else {
             return;
@@ -348,7 +352,7 @@ fn resolver_endpoint(default_network: &Network, address: Ipv4Addr) -> Endpoint {
         address,
         prefix_len: default_network.subnet.1,
         gateway: default_network.gateway,
-        mac: mac_of(address),
+        mac: mac_from_ipv4(address),
         interface: "eth0".to_owned(),
         routed: false,
         isolated: false,

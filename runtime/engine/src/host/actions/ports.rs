@@ -15,13 +15,13 @@ const MAX_ATTEMPTS: u32 = 256;
 pub(crate) struct PortAllocator(Arc<Mutex<BTreeSet<u16>>>);
 
 /// Whether a protocol, address and port are in use even though no socket is bound.
-type IsTaken = Box<dyn Fn(&str, IpAddr, u16) -> bool>;
+type PortInUseCheck = Box<dyn Fn(&str, IpAddr, u16) -> bool>;
 
 /// The ports picked for one launch. Released on drop, by which time they are reserved or unneeded.
 pub(super) struct PortAllocation {
     all: Arc<Mutex<BTreeSet<u16>>>,
     own: Vec<u16>,
-    is_taken: IsTaken,
+    is_taken: PortInUseCheck,
 }
 
 impl PortAllocator {
@@ -44,11 +44,11 @@ impl PortAllocation {
         if *ports.start() > 0 {
             let free = ports
                 .into_iter()
-                .find(|port| self.take(protocol, address, *port).is_ok());
+                .find(|port| self.try_claim_port(protocol, address, *port).is_ok());
             return free.ok_or_else(|| io::ErrorKind::AddrInUse.into());
         }
         for _ in 0..MAX_ATTEMPTS {
-            match self.take(protocol, address, 0) {
+            match self.try_claim_port(protocol, address, 0) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 taken => return taken,
             }
@@ -56,7 +56,7 @@ impl PortAllocation {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
-    fn take(&mut self, protocol: &str, address: IpAddr, port: u16) -> io::Result<u16> {
+    fn try_claim_port(&mut self, protocol: &str, address: IpAddr, port: u16) -> io::Result<u16> {
         let requested = SocketAddr::new(address, port);
         let bound = if protocol == "udp" {
             UdpSocket::bind(requested)?.local_addr()?

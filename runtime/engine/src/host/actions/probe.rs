@@ -10,12 +10,12 @@ use bytes::BytesMut;
 use futures_util::future::join_all;
 
 use super::network_probe::{connect, get};
-use super::{Actions, report};
+use super::{Actions, send_to_event_loop};
 use crate::host::attached::AttachedOutput;
 use crate::model::clock;
 use crate::model::container::Container;
 use crate::model::error::Failure;
-use crate::model::health::{MAX_OUTPUT, NO_EXIT_CODE, ProbeResult, format_duration, timeout_message};
+use crate::model::health::{MAX_PROBE_OUTPUT_BYTES, NO_EXIT_CODE, ProbeResult, format_duration, timeout_message};
 use crate::model::inputs::{Input, PendingExec};
 
 const SIGKILL: i32 = 9;
@@ -44,7 +44,7 @@ pub(crate) enum DueProbe {
 
 impl DueProbe {
     /// The exec ID, for an exec probe.
-    fn exec(&self) -> Option<String> {
+    fn exec_id(&self) -> Option<String> {
         match self {
             Self::Run(pending) => Some(pending.handle.exec.id.clone()),
             Self::Connect(_) | Self::Get { .. } | Self::HeartbeatFile { .. } | Self::Unavailable(_) => None,
@@ -58,7 +58,7 @@ impl Actions {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(duration(nanos)).await;
-            report(&inputs, Input::ProbeDue { id, number }).await;
+            send_to_event_loop(&inputs, Input::ProbeDue { id, number }).await;
         });
     }
 
@@ -67,7 +67,7 @@ impl Actions {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(rest).await;
-            report(&inputs, Input::DampingOver { id }).await;
+            send_to_event_loop(&inputs, Input::DampingOver { id }).await;
         });
     }
 
@@ -76,7 +76,7 @@ impl Actions {
         let (actions, id) = (self.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             let start = clock::now();
-            let execs = due.iter().filter_map(DueProbe::exec).collect();
+            let execs = due.iter().filter_map(DueProbe::exec_id).collect();
             let results = join_all(due.into_iter().map(|probe| actions.execute_probe(probe, timeout))).await;
             let failed = results.iter().find(|(code, _)| *code != 0).cloned();
             let (exit_code, output) = failed.unwrap_or_else(|| {
@@ -95,7 +95,7 @@ impl Actions {
                 execs,
                 probed,
             };
-            report(&actions.shared.inputs, input).await;
+            send_to_event_loop(&actions.shared.inputs, input).await;
         });
     }
 
@@ -194,11 +194,11 @@ impl Actions {
     }
 }
 
-/// Reads to EOF, keeping only the first `MAX_OUTPUT` bytes.
+/// Reads to EOF, keeping only the first `MAX_PROBE_OUTPUT_BYTES` bytes.
 async fn read_capped(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<(), Failure> {
     let mut chunk = BytesMut::new();
     while live.read(&mut chunk).await? > 0 {
-        let remaining = MAX_OUTPUT - output.len();
+        let remaining = MAX_PROBE_OUTPUT_BYTES - output.len();
         output.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
         chunk.clear();
     }

@@ -10,13 +10,13 @@ use super::Actions;
 use crate::model::container::RunState;
 use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
-use crate::model::registration::{Confirmed, Registration};
+use crate::model::registration::{LastAnnounceResult, Registration};
 
 /// Timeout for registration. A hung store delays only one start; later starts do not wait.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether the container's current endpoints are registered, or the store is not responding and waiting is pointless.
-fn is_settled(announced: &Confirmed, container: &Registration) -> bool {
+fn is_registration_wait_over(announced: &LastAnnounceResult, container: &Registration) -> bool {
     let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
     announced.as_ref().is_none_or(|announced| {
         let is_stalled = announced.store_unavailable || announced.wait_timed_out.load(Ordering::Relaxed);
@@ -32,16 +32,16 @@ impl Actions {
         &self,
         container: Registration,
         mut run: watch::Receiver<RunState>,
-        mut confirmed: watch::Receiver<Confirmed>,
+        mut confirmed: watch::Receiver<LastAnnounceResult>,
         reply: Reply<Outcome>,
     ) {
-        if is_settled(&confirmed.borrow(), &container) {
+        if is_registration_wait_over(&confirmed.borrow(), &container) {
             return drop(reply.send(Ok(Outcome::Done)));
         }
         self.shared.runtime.spawn(async move {
             let registered = async {
                 tokio::select! {
-                    _ = confirmed.wait_for(|announced| is_settled(announced, &container)) => {}
+                    _ = confirmed.wait_for(|announced| is_registration_wait_over(announced, &container)) => {}
                     _ = run.wait_for(|run| !run.running) => {}
                 }
             };
@@ -76,13 +76,18 @@ mod tests {
             })
         };
         let web = container("web");
-        assert!(is_settled(&None, &web) && is_settled(&announced(&["a", "web"], false), &web));
-        assert!(is_settled(&announced(&[], true), &web), "the store is unavailable");
+        assert!(
+            is_registration_wait_over(&None, &web) && is_registration_wait_over(&announced(&["a", "web"], false), &web)
+        );
+        assert!(
+            is_registration_wait_over(&announced(&[], true), &web),
+            "the store is unavailable"
+        );
         let before = announced(&["a"], false);
-        assert!(!is_settled(&before, &web));
+        assert!(!is_registration_wait_over(&before, &web));
         before
             .iter()
             .for_each(|announced| announced.wait_timed_out.store(true, Ordering::Relaxed));
-        assert!(is_settled(&before, &web));
+        assert!(is_registration_wait_over(&before, &web));
     }
 }

@@ -13,13 +13,13 @@ use crate::model::container::Container;
 use crate::model::error::{Failure, InvalidRequest};
 use crate::model::inputs::{Input, Reply};
 use crate::model::processes::Process;
-use crate::model::update::merged;
+use crate::model::update::apply_update;
 
 impl Actions {
     /// Plans the cgroup writes for a limit update. Pure and fast, so the event loop calls it directly.
     pub(crate) fn limit_changes(&self, container: &Container, changes: &HostConfig) -> Result<Vec<HostStep>, Failure> {
         let shared = &self.shared;
-        let host = merged(&container.host_config, changes).map_err(|reason| InvalidRequest::Update {
+        let host = apply_update(&container.host_config, changes).map_err(|reason| InvalidRequest::Update {
             id: container.id.clone(),
             reason,
         })?;

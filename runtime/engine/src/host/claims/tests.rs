@@ -57,18 +57,18 @@ fn deleted_run_directory_is_recreated() {
     let temp_dir = tempfile::tempdir().unwrap();
     let (data, run) = (temp_dir.path().join("data"), temp_dir.path().join("run"));
     fs::create_dir(&data).unwrap();
-    let claims = Claims::take(DirectoryLock::take(&data).unwrap(), &run, &run.join("keeper")).unwrap();
+    let claims = EngineDirectoryLocks::take(DirectoryLock::take(&data).unwrap(), &run, &run.join("keeper")).unwrap();
     let resources = HostResources {
         bridge: "b".to_owned(),
         ..HostResources::default()
     };
     claims.write(&data, &resources, &[]).unwrap();
-    assert!(!claims.renew().unwrap());
+    assert!(!claims.recreate_if_deleted().unwrap());
     fs::remove_dir_all(&run).unwrap();
-    assert!(claims.renew().unwrap());
+    assert!(claims.recreate_if_deleted().unwrap());
     let mode = |path: &Path| path.metadata().unwrap().mode() & 0o777;
     assert_eq!((mode(&run), mode(&run.join("keeper"))), (0o755, 0o700));
     let written = fs::read(run.join("keeper").join(RESOURCES_FILE)).unwrap();
     assert_eq!(serde_json::from_slice::<HostResources>(&written).unwrap(), resources);
-    assert!(is_locked(&run.join("keeper")) && !claims.renew().unwrap());
+    assert!(is_locked(&run.join("keeper")) && !claims.recreate_if_deleted().unwrap());
 }

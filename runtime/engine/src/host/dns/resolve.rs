@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use berth_dns::{address_of, encode_within_limit, max_response_size, response};
+use berth_dns::{empty_response, encode_within_limit, max_response_size, reverse_lookup_address};
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::rdata::{A, AAAA, PTR};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
@@ -16,7 +16,7 @@ const TTL: u32 = 600;
 
 /// The result of resolving a query locally.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum LocalResolution {
     /// The encoded response.
     Answer(Vec<u8>),
     /// Not a local name; forward the query.
@@ -31,12 +31,12 @@ pub(super) fn resolve_local(
     container: &str,
     request: &[u8],
     is_tcp: bool,
-) -> Outcome {
+) -> LocalResolution {
     let Ok(request) = Message::from_vec(request) else {
-        return Outcome::Ignore;
+        return LocalResolution::Ignore;
     };
     if request.metadata.message_type != MessageType::Query {
-        return Outcome::Ignore;
+        return LocalResolution::Ignore;
     }
     if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
         return reply(&request, ResponseCode::BADVERS, Vec::new(), is_tcp);
@@ -45,7 +45,7 @@ pub(super) fn resolve_local(
         return reply(&request, ResponseCode::FormErr, Vec::new(), is_tcp);
     };
     if request.metadata.op_code != OpCode::Query || query.query_class != DNSClass::IN {
-        return Outcome::Ask;
+        return LocalResolution::Ask;
     }
     if query.query_type == RecordType::PTR {
         return reverse_lookup(table, container, &request, query, is_tcp);
@@ -56,19 +56,25 @@ pub(super) fn resolve_local(
             round_robin.rotate(query, &mut records);
             reply(&request, ResponseCode::NoError, records, is_tcp)
         }
-        None => Outcome::Ask,
+        None => LocalResolution::Ask,
     }
 }
 
 /// Handles a reverse (PTR) query.
-fn reverse_lookup(table: &NameTable, container: &str, request: &Message, query: &Query, is_tcp: bool) -> Outcome {
-    let name = address_of(query).and_then(|address| table.name_of(container, address));
+fn reverse_lookup(
+    table: &NameTable,
+    container: &str,
+    request: &Message,
+    query: &Query,
+    is_tcp: bool,
+) -> LocalResolution {
+    let name = reverse_lookup_address(query).and_then(|address| table.reverse_lookup(container, address));
     match name.and_then(|name| Name::from_ascii(name).ok()) {
         Some(name) => {
             let record = Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
             reply(request, ResponseCode::NoError, vec![record], is_tcp)
         }
-        None => Outcome::Ask,
+        None => LocalResolution::Ask,
     }
 }
 
@@ -85,10 +91,11 @@ fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
     addresses.iter().filter_map(record).collect()
 }
 
-fn reply(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> Outcome {
-    let mut message = response(request, code);
+fn reply(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> LocalResolution {
+    let mut message = empty_response(request, code);
     message.add_answers(records);
-    encode_within_limit(message, max_response_size(request, is_tcp), is_tcp).map_or(Outcome::Ignore, Outcome::Answer)
+    encode_within_limit(message, max_response_size(request, is_tcp), is_tcp)
+        .map_or(LocalResolution::Ignore, LocalResolution::Answer)
 }
 
 #[cfg(test)]
@@ -98,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    fn table() -> NameTable {
+    fn sample_name_table() -> NameTable {
         let mut table = NameTable::default();
         for last in 1..=60 {
             table.add("n", "many", IpAddr::from([10, 0, 0, last]));
@@ -120,14 +127,14 @@ mod tests {
         message.to_vec().expect("bytes")
     }
 
-    fn check(name: &str, kind: RecordType, is_tcp: bool) -> String {
+    fn describe_resolution(name: &str, kind: RecordType, is_tcp: bool) -> String {
         match resolve_local(
-            (&table(), &RoundRobin::default()),
+            (&sample_name_table(), &RoundRobin::default()),
             "c",
             &encode_query(name, kind),
             is_tcp,
         ) {
-            Outcome::Answer(bytes) => {
+            LocalResolution::Answer(bytes) => {
                 let message = Message::from_vec(&bytes).expect("an answer");
                 let data = message.answers.iter().map(|record| record.data.to_string());
                 let data: Vec<String> = data.collect();
@@ -138,22 +145,25 @@ mod tests {
                     data.first().map_or("", |first| first.as_str())
                 )
             }
-            other @ (Outcome::Ask | Outcome::Ignore) => format!("{other:?}"),
+            other @ (LocalResolution::Ask | LocalResolution::Ignore) => format!("{other:?}"),
         }
     }
 
     #[test]
     fn resolves_local_names_and_forwards_others() {
-        assert_eq!(check("WEB.", RecordType::A, false), "false 1 10.0.0.2");
-        assert_eq!(check("web.", RecordType::AAAA, false), "false 0 ");
-        assert_eq!(check("example.org.", RecordType::A, false), "Ask");
+        assert_eq!(describe_resolution("WEB.", RecordType::A, false), "false 1 10.0.0.2");
+        assert_eq!(describe_resolution("web.", RecordType::AAAA, false), "false 0 ");
+        assert_eq!(describe_resolution("example.org.", RecordType::A, false), "Ask");
         assert_eq!(
-            check("2.0.0.10.in-addr.arpa.", RecordType::PTR, false),
+            describe_resolution("2.0.0.10.in-addr.arpa.", RecordType::PTR, false),
             "false 1 web.net."
         );
-        assert_eq!(check("3.0.0.10.in-addr.arpa.", RecordType::PTR, false), "Ask");
-        assert_eq!(check("many.", RecordType::A, true), "false 60 10.0.0.1");
-        assert_eq!(check("many.", RecordType::A, false), "true 30 10.0.0.1");
+        assert_eq!(
+            describe_resolution("3.0.0.10.in-addr.arpa.", RecordType::PTR, false),
+            "Ask"
+        );
+        assert_eq!(describe_resolution("many.", RecordType::A, true), "false 60 10.0.0.1");
+        assert_eq!(describe_resolution("many.", RecordType::A, false), "true 30 10.0.0.1");
     }
 
     #[test]
@@ -167,7 +177,9 @@ mod tests {
                 edns
             });
             let bytes = request.to_vec().expect("bytes");
-            let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &bytes, false) else {
+            let LocalResolution::Answer(bytes) =
+                resolve_local((&sample_name_table(), &RoundRobin::default()), "c", &bytes, false)
+            else {
                 panic!("no answer")
             };
             assert!(bytes.len() <= max_response_size(&request, false));
@@ -182,7 +194,9 @@ mod tests {
         edns.set_version(1);
         future.edns = Some(edns);
         let future = future.to_vec().expect("bytes");
-        let Outcome::Answer(bytes) = resolve_local((&table(), &RoundRobin::default()), "c", &future, false) else {
+        let LocalResolution::Answer(bytes) =
+            resolve_local((&sample_name_table(), &RoundRobin::default()), "c", &future, false)
+        else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("an answer");
@@ -193,14 +207,14 @@ mod tests {
 
     #[test]
     fn shared_name_resolves_round_robin() {
-        let (table, round_robin) = (table(), RoundRobin::default());
+        let (table, round_robin) = (sample_name_table(), RoundRobin::default());
         let first =
             |name: &str, kind| match resolve_local((&table, &round_robin), "c", &encode_query(name, kind), false) {
-                Outcome::Answer(bytes) => {
+                LocalResolution::Answer(bytes) => {
                     let message = Message::from_vec(&bytes).expect("an answer");
                     message.answers.first().map(|record| record.data.to_string())
                 }
-                Outcome::Ask | Outcome::Ignore => None,
+                LocalResolution::Ask | LocalResolution::Ignore => None,
             };
         for last in 1..=3 {
             assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
@@ -213,7 +227,7 @@ mod tests {
     /// Arbitrary input never panics, and every response is a valid DNS message.
     #[test]
     fn fuzzed_queries_are_handled() {
-        let (table, round_robin) = (table(), RoundRobin::default());
+        let (table, round_robin) = (sample_name_table(), RoundRobin::default());
         let seeds = [
             encode_query("web.", RecordType::A),
             encode_query("2.0.0.10.in-addr.arpa.", RecordType::PTR),
@@ -233,7 +247,7 @@ mod tests {
                     bytes.truncate(random.usize(..16));
                 }
             }
-            if let Outcome::Answer(encoded) = resolve_local((&table, &round_robin), "c", &bytes, false) {
+            if let LocalResolution::Answer(encoded) = resolve_local((&table, &round_robin), "c", &bytes, false) {
                 Message::from_vec(&encoded).expect("an answer");
             }
         }

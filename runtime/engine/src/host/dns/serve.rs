@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{
-    HostServers, ServiceAnswer, ServiceNames, error_response, local_ptr_nxdomain, read_message, truncate_forwarded,
-    write_message,
+    HostServers, ServiceAnswer, ServiceNameResolver, error_response, local_ptr_nxdomain, read_message,
+    truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
 use hickory_resolver::proto::op::ResponseCode;
@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::resolve::{Outcome, resolve_local};
+use super::resolve::{LocalResolution, resolve_local};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
 
@@ -69,7 +69,7 @@ impl DnsClient {
 pub(super) struct Resolver {
     pub(super) client: DnsClient,
     pub(super) table: watch::Receiver<NameTable>,
-    pub(super) names: Option<Arc<dyn ServiceNames>>,
+    pub(super) names: Option<Arc<dyn ServiceNameResolver>>,
     pub(super) servers: Arc<HostServers>,
     pub(super) round_robin: Arc<RoundRobin>,
 }
@@ -130,9 +130,9 @@ impl Resolver {
         };
         let local = resolve_local((&self.table.borrow(), &self.round_robin), &container, query, is_tcp);
         match local {
-            Outcome::Answer(bytes) => return Some(bytes),
-            Outcome::Ignore => return None,
-            Outcome::Ask => {}
+            LocalResolution::Answer(bytes) => return Some(bytes),
+            LocalResolution::Ignore => return None,
+            LocalResolution::Ask => {}
         }
         if let Some(response) = self.resolve_service(&container, query, is_tcp).await {
             return Some(response);

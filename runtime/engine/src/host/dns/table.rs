@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_plan::ipam::overlap;
 
-use crate::model::networks::masked6;
+use crate::model::networks::ipv6_network_address;
 
 /// DNS names of all networks, and their visibility to each container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// Yields network, names and address for each address on a network where the container has names.
-    fn named(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
+    fn named_addresses(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
         self.names.iter().flat_map(|(network, names)| {
             let addresses = self.endpoints.addresses.iter();
             let on_network = addresses.filter(move |(id, _)| id == network);
@@ -74,7 +74,7 @@ impl Entry {
 impl NameTable {
     /// Adds a container's names and addresses.
     pub(crate) fn insert(&mut self, entry: &Entry) {
-        for (network, names, address) in entry.named() {
+        for (network, names, address) in entry.named_addresses() {
             let ptr_names = self.addresses.entry(network.clone()).or_default();
             ptr_names.insert(address, entry.ptr_name.clone());
             for name in names {
@@ -91,7 +91,7 @@ impl NameTable {
 
     /// Removes a container's entries, except for addresses already reassigned to another container.
     pub(crate) fn remove(&mut self, entry: &Entry) {
-        for (network, names, address) in entry.named() {
+        for (network, names, address) in entry.named_addresses() {
             let remove_ptr = |ptr_names: &mut BTreeMap<IpAddr, String>| {
                 if ptr_names.get(&address) == Some(&entry.ptr_name) {
                     ptr_names.remove(&address);
@@ -147,7 +147,7 @@ impl NameTable {
     }
 
     /// Reverse lookup: returns `name.network`.
-    pub(crate) fn name_of(&self, container: &str, address: IpAddr) -> Option<String> {
+    pub(crate) fn reverse_lookup(&self, container: &str, address: IpAddr) -> Option<String> {
         let view = self.views.get(container)?;
         view.networks.iter().find_map(|(id, network)| {
             let name = self.addresses.get(id)?.get(&address)?;
@@ -166,7 +166,7 @@ impl NameTable {
             IpAddr::V4(address) => self.subnets.iter().any(|subnet| overlap(*subnet, (address, 32))),
             IpAddr::V6(address) => {
                 let mut subnets = self.subnets6.iter();
-                subnets.any(|(first, length)| masked6(address, *length) == *first)
+                subnets.any(|(first, length)| ipv6_network_address(address, *length) == *first)
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::model::container::Container;
 use crate::model::names::SHORT_ID_LEN;
 
 /// Characters to percent-encode in a query string. Spaces become `+` instead.
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC
+const QUERY_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -17,7 +17,7 @@ const QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b' ');
 
 /// Expands a Docker log tag template such as `{{.Name}}`.
-pub(crate) fn tag(container: &Container, template: &str) -> String {
+pub(crate) fn expand_log_tag(container: &Container, template: &str) -> String {
     let short = |id: &str| {
         let digits = id.strip_prefix("sha256:").unwrap_or(id);
         digits.chars().take(SHORT_ID_LEN).collect::<String>()
@@ -71,12 +71,16 @@ pub(crate) fn extra_attributes(container: &Container) -> BTreeMap<String, String
 
 /// The line prefix for `logs --details`.
 #[must_use]
-pub fn details(container: &Container) -> String {
+pub fn log_details_prefix(container: &Container) -> String {
     let mut all = extra_attributes(container);
     if let Some(template) = container.host_config.log_config.config.get("tag") {
-        all.insert("tag".to_owned(), tag(container, template));
+        all.insert("tag".to_owned(), expand_log_tag(container, template));
     }
-    let text = |text: &str| utf8_percent_encode(text, QUERY).to_string().replace(' ', "+");
+    let text = |text: &str| {
+        utf8_percent_encode(text, QUERY_ESCAPE_SET)
+            .to_string()
+            .replace(' ', "+")
+    };
     let pairs: Vec<String> = all
         .iter()
         .map(|(name, value)| format!("{}={}", text(name), text(value)))

@@ -80,13 +80,13 @@ pub(super) struct LogFiles {
 impl LogFiles {
     /// Opens all files of a log; `None` if there are none.
     pub(super) fn open(path: &Path, start: Start, follow: bool) -> io::Result<Option<Self>> {
-        let mut files = newest_first(path, None)?;
+        let mut files = open_newest_first(path, None)?;
         let (mut position, mut line, mut missing) = (0, None, 0);
         match start {
             Start::First => {}
             Start::Tail(lines) => position = skip_to_tail(&mut files, lines)?,
             Start::Since(time) => position = skip_to_time(&mut files, time)?,
-            Start::After(saved, lines) => match find(&files, saved)? {
+            Start::After(saved, lines) => match find_file_with_position(&files, saved)? {
                 Some(number) => {
                     files.truncate(number + 1);
                     (position, line) = (saved.offset, saved.line);
@@ -190,11 +190,11 @@ impl LogFiles {
 
     /// Opens files newer than the last known one. Costs a single `stat` if the log has not rotated.
     fn open_newer(&mut self) -> io::Result<bool> {
-        let known = identity(self.next.back().unwrap_or(&self.file))?;
+        let known = device_and_inode(self.next.back().unwrap_or(&self.file))?;
         if fs::metadata(&self.path).is_ok_and(|newest| (newest.dev(), newest.ino()) == known) {
             return Ok(false);
         }
-        let newer = newest_first(&self.path, Some(known))?;
+        let newer = open_newest_first(&self.path, Some(known))?;
         let found = !newer.is_empty();
         self.next.extend(newer.into_iter().rev());
         Ok(found)
@@ -236,7 +236,7 @@ fn retained_size(file: &File) -> io::Result<u64> {
     })
 }
 
-fn identity(file: &File) -> io::Result<(u64, u64)> {
+fn device_and_inode(file: &File) -> io::Result<(u64, u64)> {
     let metadata = file.metadata()?;
     Ok((metadata.dev(), metadata.ino()))
 }
@@ -247,7 +247,7 @@ fn created_at(file: &Metadata) -> i64 {
 }
 
 /// Index of the file that contains a position.
-fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
+fn find_file_with_position(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
     for (number, file) in files.iter().enumerate() {
         let file = file.metadata()?;
         if (file.ino(), created_at(&file)) == (position.inode, position.made) && file.len() >= position.offset {
@@ -258,7 +258,7 @@ fn find(files: &[File], position: LogPosition) -> io::Result<Option<usize>> {
 }
 
 /// Opens all of a log's files, or those newer than `newer_than`, tolerating concurrent rotation.
-fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
+fn open_newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<File>> {
     let mut files: Vec<File> = Vec::new();
     let mut seen = Vec::new();
     let mut holes = 0;
@@ -273,7 +273,7 @@ fn newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<Vec<F
         match opened {
             Ok(file) => {
                 holes = 0;
-                let identity = identity(&file)?;
+                let identity = device_and_inode(&file)?;
                 if newer_than == Some(identity) {
                     break;
                 }

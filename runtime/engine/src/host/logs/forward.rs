@@ -31,7 +31,7 @@ pub(crate) async fn forward_log(container: Arc<Container>, log: PathBuf, mut run
     let mut forwarder = Forwarder::new(&container.id, target, &log);
     loop {
         let exits = run.borrow_and_update().exits;
-        let Some(returned) = send_run(forwarder, &log, run.clone()).await else {
+        let Some(returned) = forward_until_exit(forwarder, &log, run.clone()).await else {
             return;
         };
         forwarder = returned;
@@ -43,7 +43,7 @@ pub(crate) async fn forward_log(container: Arc<Container>, log: PathBuf, mut run
 }
 
 /// Forwards the log until the container exits. `None` on engine shutdown or container removal.
-async fn send_run(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<RunState>) -> Option<Forwarder> {
+async fn forward_until_exit(mut forwarder: Forwarder, log: &Path, run: watch::Receiver<RunState>) -> Option<Forwarder> {
     loop {
         let (start, since) = forwarder.resume();
         let options = LogOptions {
@@ -199,7 +199,7 @@ impl Forwarder {
     fn deliver(&mut self, stream: Stream, text: &str) -> bool {
         let (time, line) = text.split_once(' ').unwrap_or(("", text));
         let time = clock::parse_rfc3339(time).unwrap_or_default();
-        let message = self.target.message(stream, time, line.trim_end_matches('\n'));
+        let message = self.target.encode_message(stream, time, line.trim_end_matches('\n'));
         let connection = self.connection.take().filter(|connection| !connection.is_closed());
         let connection = connection.map_or_else(|| self.target.open(), Ok);
         match connection.and_then(|mut connection| connection.send(&message).map(|()| connection)) {
@@ -281,11 +281,11 @@ mod tests {
         }
 
         /// Runs a fresh forwarder, as after an engine restart, and returns the messages it sent.
-        async fn sent(&self) -> String {
+        async fn forward_and_collect(&self) -> String {
             let target = LogTarget::to_socket(self.temp_dir.path().join("socket"));
             let (_state, run) = watch::channel(RunState::default());
             let forwarder = Forwarder::new("id", target, &self.path());
-            send_run(forwarder, &self.path(), run)
+            forward_until_exit(forwarder, &self.path(), run)
                 .await
                 .expect("the end of the run");
             let (mut messages, mut buffer) = (Vec::new(), [0; 256]);
@@ -301,18 +301,18 @@ mod tests {
     async fn forwarding_resumes_between_lines_with_equal_timestamps() {
         let fixture = Fixture::new();
         fixture.write("a b", "0");
-        assert_eq!(fixture.sent().await, "a b");
+        assert_eq!(fixture.forward_and_collect().await, "a b");
         fixture.write("c d e", "0");
-        assert_eq!(fixture.sent().await, "c d e");
-        assert_eq!(fixture.sent().await, "");
+        assert_eq!(fixture.forward_and_collect().await, "c d e");
+        assert_eq!(fixture.forward_and_collect().await, "");
         // Older engines saved only the time.
         std::fs::write(fixture.path().with_extension("sent"), "1767225601000000000").expect("written");
-        assert_eq!(fixture.sent().await, "a b c d e");
+        assert_eq!(fixture.forward_and_collect().await, "a b c d e");
         // Three lines were rotated away before they were forwarded.
         std::fs::remove_file(fixture.path()).expect("removed");
         fixture.write("i", "8");
         let missing = "berth: 3 lines are missing here: the log removed them before they were read";
-        assert_eq!(fixture.sent().await, format!("{missing} i"));
-        assert_eq!(fixture.sent().await, "");
+        assert_eq!(fixture.forward_and_collect().await, format!("{missing} i"));
+        assert_eq!(fixture.forward_and_collect().await, "");
     }
 }

@@ -12,14 +12,14 @@ use berth_wire::docker::Stream;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use super::attributes::{extra_attributes, tag};
+use super::attributes::{expand_log_tag, extra_attributes};
 use crate::model::clock;
 use crate::model::container::Container;
 
 /// journald's native socket.
-const JOURNAL: &str = "/run/systemd/journal/socket";
+const JOURNALD_SOCKET: &str = "/run/systemd/journal/socket";
 /// Syslog socket paths, in search order.
-const SYSLOG: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
+const SYSLOG_SOCKET_PATHS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 /// Default port of a remote syslog server.
 const SYSLOG_PORT: &str = "514";
 /// Connect and write timeout.
@@ -80,17 +80,17 @@ impl LogTarget {
     pub(crate) fn for_container(container: &Container) -> Option<LogTarget> {
         let log = &container.host_config.log_config;
         let option = |name: &str| log.config.get(name).map(String::as_str);
-        let tag = tag(container, option("tag").unwrap_or("{{.ID}}"));
+        let tag = expand_log_tag(container, option("tag").unwrap_or("{{.ID}}"));
         let destination = match log.driver.as_str() {
             "journald" => Destination::Journal,
-            "syslog" => address(option("syslog-address").unwrap_or_default()),
+            "syslog" => parse_syslog_address(option("syslog-address").unwrap_or_default()),
             _ => return None,
         };
         let facility = option("syslog-facility").unwrap_or_default();
         let number = FACILITIES.iter().position(|name| !name.is_empty() && *name == facility);
         let number = number.map_or_else(|| facility.parse().ok(), |index| u8::try_from(index).ok());
         Some(LogTarget {
-            fields: fields(container, &tag),
+            fields: journal_fields(container, &tag),
             destination,
             tag,
             facility: number.unwrap_or(DAEMON),
@@ -137,7 +137,7 @@ impl LogTarget {
             }
         };
         match &self.destination {
-            Destination::Journal => unix(Path::new(JOURNAL)),
+            Destination::Journal => unix(Path::new(JOURNALD_SOCKET)),
             Destination::Unix(path) => unix(path),
             Destination::Udp(address) => {
                 let socket = UdpSocket::bind("[::]:0").or_else(|_| UdpSocket::bind("0.0.0.0:0"))?;
@@ -153,10 +153,10 @@ impl LogTarget {
         }
     }
 
-    pub(super) fn message(&self, stream: Stream, time: i64, line: &str) -> Vec<u8> {
+    pub(super) fn encode_message(&self, stream: Stream, time: i64, line: &str) -> Vec<u8> {
         let severity = if stream == Stream::Stderr { ERROR } else { INFO };
         if self.destination == Destination::Journal {
-            return self.entry(severity, time, line);
+            return self.encode_journal_entry(severity, time, line);
         }
         let priority = self.facility << 3 | severity;
         let (tag, pid) = (&self.tag, std::process::id());
@@ -183,7 +183,7 @@ impl LogTarget {
     }
 
     /// Encodes a journal entry: one `NAME=value` per line, or length-prefixed if the value contains newlines.
-    fn entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
+    fn encode_journal_entry(&self, severity: u8, time: i64, line: &str) -> Vec<u8> {
         let mut entry = Vec::new();
         let (severity, time) = (severity.to_string(), clock::render(time));
         let own = [("MESSAGE", line), ("PRIORITY", &severity), ("SYSLOG_TIMESTAMP", &time)];
@@ -230,7 +230,7 @@ fn is_peer_closed(stream: &impl AsFd) -> bool {
     }
 }
 
-fn address(text: &str) -> Destination {
+fn parse_syslog_address(text: &str) -> Destination {
     let with_port = |rest: &str| {
         if rest
             .rsplit_once(':')
@@ -246,14 +246,14 @@ fn address(text: &str) -> Destination {
         Some(("tcp", rest)) => Destination::Tcp(with_port(rest)),
         Some((_, path)) => Destination::Unix(PathBuf::from(path)),
         None => {
-            let found = SYSLOG.iter().find(|path| Path::new(path).exists());
-            Destination::Unix(PathBuf::from(found.unwrap_or(&SYSLOG[0])))
+            let found = SYSLOG_SOCKET_PATHS.iter().find(|path| Path::new(path).exists());
+            Destination::Unix(PathBuf::from(found.unwrap_or(&SYSLOG_SOCKET_PATHS[0])))
         }
     }
 }
 
 /// A container's journal fields, named as in Docker.
-fn fields(container: &Container, tag: &str) -> Vec<(String, String)> {
+fn journal_fields(container: &Container, tag: &str) -> Vec<(String, String)> {
     let short: String = container.id.chars().take(12).collect();
     let own = [
         ("CONTAINER_ID", short.as_str()),
@@ -289,9 +289,9 @@ mod tests {
             ("tcp://h", Destination::Tcp("h:514".to_owned())),
             ("unix:///dev/x", Destination::Unix(PathBuf::from("/dev/x"))),
         ] {
-            assert_eq!(address(text), expected);
+            assert_eq!(parse_syslog_address(text), expected);
         }
-        assert!(matches!(address(""), Destination::Unix(_)));
+        assert!(matches!(parse_syslog_address(""), Destination::Unix(_)));
     }
 
     #[test]
@@ -304,14 +304,15 @@ mod tests {
             format: Format::Local,
         };
         let pid = std::process::id();
-        let text =
-            |target: &LogTarget, line: &str| String::from_utf8(target.message(Stream::Stderr, 0, line)).expect("text");
+        let text = |target: &LogTarget, line: &str| {
+            String::from_utf8(target.encode_message(Stream::Stderr, 0, line)).expect("text")
+        };
         assert_eq!(text(&target, "a b"), format!("<131>Jan  1 00:00:00 web[{pid}]: a b\n"));
         target.format = Format::Rfc5424 { micro: true };
         assert!(text(&target, "a b").starts_with("<131>1 1970-01-01T00:00:00.000000Z "));
         target.destination = Destination::Journal;
         assert!(text(&target, "a").starts_with("MESSAGE=a\nPRIORITY=3\n"));
-        let lines = target.message(Stream::Stdout, 0, "a\nb");
+        let lines = target.encode_message(Stream::Stdout, 0, "a\nb");
         assert!(lines.starts_with(b"MESSAGE\n\x03\0\0\0\0\0\0\0a\nb\n"));
     }
 }

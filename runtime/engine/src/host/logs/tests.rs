@@ -7,7 +7,7 @@ use berth_wire::docker::FrameDecoder;
 
 use super::*;
 
-fn everything() -> LogOptions {
+fn unfiltered_log_options() -> LogOptions {
     LogOptions {
         stdout: true,
         stderr: true,
@@ -26,12 +26,12 @@ fn line(text: &str, stream: &str, second: u32) -> String {
     format!("{{\"log\":{log},\"stream\":\"{stream}\",\"time\":\"2026-01-01T00:00:{second:02}Z\"}}\n")
 }
 
-fn sample() -> String {
+fn sample_log() -> String {
     line("one\n", "stdout", 1) + &line("two\n", "stderr", 2) + "{\"log\":\"cut" + "\n" + &line("three\n", "stdout", 3)
 }
 
 fn open(path: &Path, options: LogOptions) -> LogReader {
-    let opened = LogReader::open(path, options.start(), options).expect("opened");
+    let opened = LogReader::open(path, options.start_position(), options).expect("opened");
     opened.expect("there")
 }
 
@@ -52,18 +52,21 @@ fn output_of(content: &str, options: LogOptions) -> String {
 
 #[test]
 fn records_become_frames() {
-    assert_eq!(output_of(&sample(), everything()), "1:one\n2:two\n1:three\n");
+    assert_eq!(
+        output_of(&sample_log(), unfiltered_log_options()),
+        "1:one\n2:two\n1:three\n"
+    );
     assert_eq!(
         output_of(
-            &sample(),
+            &sample_log(),
             LogOptions {
                 stderr: false,
-                ..everything()
+                ..unfiltered_log_options()
             }
         ),
         "1:one\n1:three\n"
     );
-    assert_eq!(output_of("", everything()), "");
+    assert_eq!(output_of("", unfiltered_log_options()), "");
 }
 
 #[test]
@@ -76,10 +79,10 @@ fn tail_returns_last_lines() {
     ] {
         assert_eq!(
             output_of(
-                &sample(),
+                &sample_log(),
                 LogOptions {
                     tail: Some(tail),
-                    ..everything()
+                    ..unfiltered_log_options()
                 }
             ),
             expected,
@@ -97,7 +100,7 @@ fn tail_of_a_long_file_crosses_blocks() {
         &content,
         LogOptions {
             tail: Some(3000),
-            ..everything()
+            ..unfiltered_log_options()
         },
     );
     assert_eq!(text.lines().count(), 3000);
@@ -114,7 +117,10 @@ fn since_seeks_past_older_lines() {
     let length = file.as_file().metadata().expect("its length").len();
     for (since, lines) in [(48, 400), (10, 8000), (0, 10_000), (50, 0)] {
         let since = clock::parse_rfc3339(&format!("2026-01-01T00:00:{since:02}Z"));
-        let options = || LogOptions { since, ..everything() };
+        let options = || LogOptions {
+            since,
+            ..unfiltered_log_options()
+        };
         let start = open(file.path(), options()).files.log_position(0).expect("a position");
         let read = length - start.offset;
         assert!(
@@ -131,20 +137,20 @@ fn since_and_until_filter_lines() {
     let time_at = |second: u32| clock::parse_rfc3339(&format!("2026-01-01T00:00:{second:02}Z"));
     assert_eq!(
         output_of(
-            &sample(),
+            &sample_log(),
             LogOptions {
                 since: time_at(2),
-                ..everything()
+                ..unfiltered_log_options()
             }
         ),
         "2:two\n1:three\n"
     );
     assert_eq!(
         output_of(
-            &sample(),
+            &sample_log(),
             LogOptions {
                 until: time_at(2),
-                ..everything()
+                ..unfiltered_log_options()
             }
         ),
         "1:one\n2:two\n"
@@ -156,10 +162,10 @@ fn timestamp_is_part_of_frame_payload() {
     let options = LogOptions {
         timestamps: true,
         tail: Some(1),
-        ..everything()
+        ..unfiltered_log_options()
     };
     assert_eq!(
-        output_of(&sample(), options),
+        output_of(&sample_log(), options),
         "1:2026-01-01T00:00:03.000000000Z three\n"
     );
 }
@@ -175,7 +181,7 @@ async fn follow_stops_when_container_exits() {
     let options = LogOptions {
         follow: true,
         raw: true,
-        ..everything()
+        ..unfiltered_log_options()
     };
     let mut output = read(file.path().to_owned(), options, run);
     assert_eq!(output.recv().await.expect("a batch").expect("read"), "one\n");
@@ -195,7 +201,7 @@ async fn follow_stops_when_container_exits() {
 async fn a_container_that_never_ran_has_no_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_state, run) = watch::channel(RunState::default());
-    let mut output = read(directory.path().join("none"), everything(), run);
+    let mut output = read(directory.path().join("none"), unfiltered_log_options(), run);
     assert!(output.recv().await.is_none());
 }
 
@@ -248,7 +254,7 @@ impl RotatedLog {
             tail,
             raw: true,
             follow: true,
-            ..everything()
+            ..unfiltered_log_options()
         };
         open(&self.path(0), options)
     }
@@ -262,7 +268,7 @@ impl RotatedLog {
     }
 }
 
-fn rest(reader: &mut LogReader) -> String {
+fn read_remaining(reader: &mut LogReader) -> String {
     let mut text = String::new();
     while let Some(batch) = reader.next_batch().expect("a batch") {
         text.push_str(std::str::from_utf8(&batch.frames).expect("text"));
@@ -273,7 +279,7 @@ fn rest(reader: &mut LogReader) -> String {
 #[test]
 fn rotated_files_are_read_as_one_log() {
     let files = RotatedLog::new(&["e f", "c d", "a b"]);
-    assert_eq!(rest(&mut files.reader(None)), "a b c d e f");
+    assert_eq!(read_remaining(&mut files.reader(None)), "a b c d e f");
     for (tail, expected) in [
         (0, ""),
         (1, "f"),
@@ -282,7 +288,7 @@ fn rotated_files_are_read_as_one_log() {
         (5, "b c d e f"),
         (9, "a b c d e f"),
     ] {
-        assert_eq!(rest(&mut files.reader(Some(tail))), expected, "{tail}");
+        assert_eq!(read_remaining(&mut files.reader(Some(tail))), expected, "{tail}");
     }
 }
 
@@ -290,34 +296,34 @@ fn rotated_files_are_read_as_one_log() {
 fn older_files_are_not_opened_without_rotation() {
     let files = RotatedLog::new(&["b", "a"]);
     let mut reader = files.reader(None);
-    assert_eq!(rest(&mut reader), "a b");
+    assert_eq!(read_remaining(&mut reader), "a b");
     // Opening this symlink loop would fail.
     std::fs::remove_file(files.path(1)).expect("removed");
     std::os::unix::fs::symlink(files.path(1), files.path(1)).expect("linked");
     files.write(0, "c");
-    assert_eq!(rest(&mut reader), "c");
-    assert_eq!(rest(&mut reader), "");
+    assert_eq!(read_remaining(&mut reader), "c");
+    assert_eq!(read_remaining(&mut reader), "");
 }
 
 #[test]
 fn follow_survives_rotation_and_truncation() {
     let files = RotatedLog::new(&["c", "b", "a"]);
     let mut reader = files.reader(None);
-    assert_eq!(rest(&mut reader), "a b c");
+    assert_eq!(read_remaining(&mut reader), "a b c");
     files.write(0, "d");
     files.rotate(3);
     files.write(0, "e");
     files.rotate(3);
     files.write(0, "f");
-    assert_eq!(rest(&mut reader), "d e f");
+    assert_eq!(read_remaining(&mut reader), "d e f");
     files.rotate(3);
     // After the rename, before the next file is created.
-    assert_eq!(rest(&mut reader), "");
+    assert_eq!(read_remaining(&mut reader), "");
     files.write(0, "g");
-    assert_eq!(rest(&mut reader), "g");
+    assert_eq!(read_remaining(&mut reader), "g");
     let alone = RotatedLog::new(&["a b c"]);
     let mut reader = alone.reader(None);
-    assert_eq!(rest(&mut reader), "a b c");
+    assert_eq!(read_remaining(&mut reader), "a b c");
     std::fs::File::options()
         .write(true)
         .open(alone.path(0))
@@ -325,7 +331,7 @@ fn follow_survives_rotation_and_truncation() {
         .set_len(0)
         .expect("emptied");
     alone.write(0, "d");
-    assert_eq!(rest(&mut reader), "d");
+    assert_eq!(read_remaining(&mut reader), "d");
 }
 
 #[test]
@@ -333,12 +339,12 @@ fn reader_without_follow_ignores_new_files() {
     let files = RotatedLog::new(&["b", "a"]);
     let options = LogOptions {
         raw: true,
-        ..everything()
+        ..unfiltered_log_options()
     };
     let mut reader = open(&files.path(0), options);
     files.rotate(2);
     files.write(0, "c");
-    assert_eq!(rest(&mut reader), "a b");
+    assert_eq!(read_remaining(&mut reader), "a b");
 }
 
 #[test]
@@ -347,7 +353,7 @@ fn gap_in_file_numbers_is_tolerated() {
     for number in [1, 0] {
         std::fs::rename(files.path(number), files.path(9)).expect("renamed");
         let expected = ["a b c", "a b d"][number];
-        assert_eq!(rest(&mut files.reader(None)), expected);
+        assert_eq!(read_remaining(&mut files.reader(None)), expected);
         std::fs::rename(files.path(9), files.path(number)).expect("renamed");
     }
 }
@@ -364,7 +370,7 @@ async fn rotated_files_stay_open_for_blocked_client() {
     let options = LogOptions {
         follow: true,
         raw: true,
-        ..everything()
+        ..unfiltered_log_options()
     };
     let mut output = read(files.path(0), options, run);
     let mut expected = "first ".to_owned();
@@ -399,20 +405,20 @@ async fn rotated_files_stay_open_for_blocked_client() {
 }
 
 #[test]
-fn overtaken_reader_reports_lost_lines() {
+fn reader_reports_lines_lost_to_rotation() {
     let files = RotatedLog::new(&["a b c"]);
     files.set_lines_before(0, 100);
     for tail in [None, Some(1)] {
         let mut reader = files.reader(tail);
         let read = ["a b c", "c"][usize::from(tail.is_some())];
-        assert_eq!(rest(&mut reader), read);
+        assert_eq!(read_remaining(&mut reader), read);
         files.write(0, "d");
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "x");
         files.set_lines_before(0, 111);
         // The first file is still open; seven lines were lost between the two.
         let expected = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
-        assert_eq!(rest(&mut reader), expected);
+        assert_eq!(read_remaining(&mut reader), expected);
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "a b c");
         files.set_lines_before(0, 100);
@@ -430,7 +436,7 @@ fn files_retained_for_slow_readers_are_limited() {
         files.write(0, &number.to_string());
         reader.files.retain_new_files().expect("held");
     }
-    let text = rest(&mut reader);
+    let text = read_remaining(&mut reader);
     let (first, after) = text.split_once(" berth: ").expect("lines are missing");
     let (missing, after) = after.split_once(" lines are missing here").expect("a number");
     let (missing, kept) = (

@@ -61,7 +61,7 @@ impl LogWatcher {
         };
         loop {
             let mut guard = watch.readable().await?;
-            match read(watch.get_ref()) {
+            match read_rotation_events(watch.get_ref()) {
                 Err(Errno::AGAIN) => guard.clear_ready(),
                 result => return Ok(result?),
             }
@@ -86,7 +86,7 @@ fn watch(directory: &Path) -> Result<OwnedFd, Errno> {
 }
 
 /// Reads pending events. Returns true if any is not a plain write.
-fn read(watch: &OwnedFd) -> Result<bool, Errno> {
+fn read_rotation_events(watch: &OwnedFd) -> Result<bool, Errno> {
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut events = inotify::Reader::new(watch, &mut buffer);
     let mut other = false;

@@ -110,7 +110,7 @@ impl MountUsers {
 }
 
 /// Mounts the volume unless it is already mounted.
-pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Result<()> {
+pub(super) fn mount_volume(data: &Path, options: &BTreeMap<String, String>) -> io::Result<()> {
     let option = |name: &str| options.get(name).map_or("", String::as_str);
     if option("device").is_empty() || is_mounted(data)? {
         return Ok(());
@@ -134,7 +134,7 @@ pub(super) fn attach(data: &Path, options: &BTreeMap<String, String>) -> io::Res
             }
             if !flags.is_empty() {
                 let remounted = rustix::mount::mount_remount(data, MountFlags::BIND | flags, c"");
-                remounted.inspect_err(|_| drop(detach(data)))?;
+                remounted.inspect_err(|_| drop(unmount_volume(data)))?;
             }
         }
         None => {
@@ -160,7 +160,7 @@ fn resolve_addr_option(kind: &str, token: &str) -> io::Result<String> {
 }
 
 /// Lazily unmounts everything at `data`; open descriptors stay valid.
-pub(super) fn detach(data: &Path) -> io::Result<()> {
+pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
     let flags = UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
     loop {
         match rustix::mount::unmount(data, flags) {

@@ -22,7 +22,7 @@ const STAGING_DIR: &str = "_filling";
 const STAGED_DIR: &str = "_filled";
 
 /// Size limit for the xattr name list and for each value; the same as for archives.
-const ATTRIBUTE_LIMIT: usize = 64 * 1024;
+const MAX_XATTR_BYTES: usize = 64 * 1024;
 
 /// One mutex per volume.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl VolumeLocks {
 
 /// Finishes or discards a copy interrupted by an engine crash. On failure the next start retries.
 pub(super) fn recover(volume: &Path) {
-    let recovered = berth_images::erase(&volume.join(STAGING_DIR)).and_then(|()| finish(volume));
+    let recovered = berth_images::erase(&volume.join(STAGING_DIR)).and_then(|()| move_staged_files(volume));
     if let Err(error) = recovered {
         tracing::error!(?volume, %error, "cannot recover a partly populated volume");
     }
@@ -53,7 +53,7 @@ pub(super) fn recover(volume: &Path) {
 
 /// Populates a volume if it is empty.
 pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
-    finish(volume)?;
+    move_staged_files(volume)?;
     if fs::read_dir(volume.join(DATA_DIR))?.next().is_some() {
         return Ok(());
     }
@@ -71,7 +71,7 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
     }
     fs::rename(&staging, volume.join(STAGED_DIR))?;
     File::open(volume)?.sync_all()?;
-    finish(volume)
+    move_staged_files(volume)
 }
 
 /// Populates a mounted volume directly, since files cannot be renamed into it from a staging directory.
@@ -83,7 +83,7 @@ pub(super) fn populate_mounted(data: &Path, copy: impl FnOnce(OwnedFd) -> io::Re
 }
 
 /// Moves staged files, if any, into the data directory.
-fn finish(volume: &Path) -> io::Result<()> {
+fn move_staged_files(volume: &Path) -> io::Result<()> {
     let (filled, data) = (volume.join(STAGED_DIR), volume.join(DATA_DIR));
     let entries = match fs::read_dir(&filled) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -108,9 +108,9 @@ fn copy_metadata(from: &File, to: &File) -> io::Result<()> {
     let stat = rustix::fs::fstat(from)?;
     rustix::fs::fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?;
     rustix::fs::fchmod(to, stat.st_mode.into())?;
-    let mut names = vec![0; ATTRIBUTE_LIMIT];
+    let mut names = vec![0; MAX_XATTR_BYTES];
     let length = flistxattr(from, &mut names[..]).unwrap_or_default();
-    let mut value = vec![0; ATTRIBUTE_LIMIT];
+    let mut value = vec![0; MAX_XATTR_BYTES];
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let Ok(size) = fgetxattr(from, name, &mut value[..]) else {
             continue;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     /// A fake copy that creates `count` files.
-    fn files(to: OwnedFd, count: u32) -> io::Result<bool> {
+    fn create_fake_files(to: OwnedFd, count: u32) -> io::Result<bool> {
         for number in 0..count {
             let flags = rustix::fs::OFlags::CREATE | rustix::fs::OFlags::WRONLY;
             rustix::fs::openat(&to, number.to_string(), flags, 0o600.into())?;
@@ -155,8 +155,8 @@ mod tests {
         Ok(true)
     }
 
-    fn names(volumes: &Volumes) -> Vec<String> {
-        let entries = fs::read_dir(volumes.data("v")).unwrap();
+    fn file_names_in_volume(volumes: &Volumes) -> Vec<String> {
+        let entries = fs::read_dir(volumes.data_dir("v")).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<String> = names.collect();
         names.sort();
@@ -174,15 +174,19 @@ mod tests {
                     barrier.wait();
                     let copy = |to| {
                         *copies.lock().unwrap() += 1;
-                        files(to, 100)
+                        create_fake_files(to, 100)
                     };
                     volumes.populate("v", copy).unwrap();
-                    assert_eq!(names(&volumes).len(), 100, "saw a partly populated volume");
+                    assert_eq!(
+                        file_names_in_volume(&volumes).len(),
+                        100,
+                        "saw a partly populated volume"
+                    );
                 });
             }
         });
         assert_eq!(*copies.lock().unwrap(), 1);
-        let mode = fs::metadata(volumes.data("v")).unwrap().permissions().mode();
+        let mode = fs::metadata(volumes.data_dir("v")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o711);
     }
 
@@ -190,20 +194,20 @@ mod tests {
     fn partial_copy_is_discarded() {
         let (temp_dir, volumes) = volume();
         let failed = volumes.populate("v", |to| {
-            files(to, 1)?;
+            create_fake_files(to, 1)?;
             Err(Errno::NOSPC.into())
         });
         assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::NOSPC.raw_os_error()));
-        assert!(names(&volumes).is_empty());
+        assert!(file_names_in_volume(&volumes).is_empty());
         // Simulate an engine crash during the copy.
         let half = temp_dir.path().join("v").join(STAGING_DIR);
         fs::create_dir(&half).unwrap();
         fs::write(half.join("half"), "").unwrap();
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).unwrap();
-        assert!(names(&volumes).is_empty() && !half.exists());
-        volumes.populate("v", |to| files(to, 2)).unwrap();
-        assert_eq!(names(&volumes), ["0", "1"]);
+        assert!(file_names_in_volume(&volumes).is_empty() && !half.exists());
+        volumes.populate("v", |to| create_fake_files(to, 2)).unwrap();
+        assert_eq!(file_names_in_volume(&volumes), ["0", "1"]);
     }
 
     #[test]
@@ -213,11 +217,11 @@ mod tests {
         fs::create_dir(&filled).unwrap();
         fs::write(filled.join("a"), "image").unwrap();
         fs::write(filled.join("b"), "image").unwrap();
-        fs::write(volumes.data("v").join("b"), "own").unwrap();
+        fs::write(volumes.data_dir("v").join("b"), "own").unwrap();
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).unwrap();
-        assert_eq!(names(&volumes), ["a", "b"]);
-        assert_eq!(fs::read_to_string(volumes.data("v").join("b")).unwrap(), "own");
+        assert_eq!(file_names_in_volume(&volumes), ["a", "b"]);
+        assert_eq!(fs::read_to_string(volumes.data_dir("v").join("b")).unwrap(), "own");
         assert!(!filled.exists());
     }
 }

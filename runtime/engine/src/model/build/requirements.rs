@@ -39,19 +39,19 @@ impl BuildRequest {
             }
             for instruction in &stage.instructions {
                 let sources = instruction_sources(instruction).into_iter();
-                let images = sources.filter(|from| stages.find_before(from, *index).is_none());
+                let images = sources.filter(|from| stages.find_earlier_stage(from, *index).is_none());
                 requirements
                     .images
                     .extend(images.filter_map(|name| self.image_of(name)));
-                let files = files(instruction, dockerfile.escape);
+                let files = context_paths_read(instruction, dockerfile.escape);
                 requirements.files = requirements.files.zip(files).map(|(mut all, files)| {
                     all.extend(files);
                     all
                 });
-                let global = stages.variables.global();
+                let global = stages.variables.global_args();
                 requirements
                     .secrets
-                    .extend(secrets(instruction, &global, dockerfile.escape));
+                    .extend(mounted_secret_ids(instruction, &global, dockerfile.escape));
             }
         }
         Ok(requirements)
@@ -68,35 +68,35 @@ impl BuildRequest {
 }
 
 /// The values of `--mount` of one instruction.
-fn mounts(instruction: &Instruction) -> impl Iterator<Item = &str> {
+fn mount_flag_values(instruction: &Instruction) -> impl Iterator<Item = &str> {
     let mounts = instruction.flags.iter().filter(|(name, _)| name == "mount");
     mounts.filter_map(|(_, value)| value.as_deref())
 }
 
 /// The value of the first mount option that has one of these keys.
-fn option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
+fn mount_option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
     let mut options = mount.split(',').filter_map(|part| part.split_once('='));
     let found = options.find(|(name, _)| keys.contains(&name.trim().to_ascii_lowercase().as_str()));
     found.map(|(_, value)| value)
 }
 
 /// The secrets of one instruction.
-fn secrets(instruction: &Instruction, scope: &[String], escape: char) -> Vec<String> {
-    let mounts = mounts(instruction).filter_map(|mount| expand(mount, scope, escape).ok());
-    let mounts = mounts.filter(|mount| option(mount, &["type"]) == Some("secret"));
-    let ids = mounts.filter_map(|mount| option(&mount, &["id", "source", "src"]).map(ToOwned::to_owned));
+fn mounted_secret_ids(instruction: &Instruction, scope: &[String], escape: char) -> Vec<String> {
+    let mounts = mount_flag_values(instruction).filter_map(|mount| expand(mount, scope, escape).ok());
+    let mounts = mounts.filter(|mount| mount_option(mount, &["type"]) == Some("secret"));
+    let ids = mounts.filter_map(|mount| mount_option(&mount, &["id", "source", "src"]).map(ToOwned::to_owned));
     ids.collect()
 }
 
 /// The context paths that an instruction reads; `None` if all of them, or unknown.
-fn files(instruction: &Instruction, escape: char) -> Option<Vec<String>> {
+fn context_paths_read(instruction: &Instruction, escape: char) -> Option<Vec<String>> {
     let others = ["cache", "secret", "tmpfs"];
-    let mounts = mounts(instruction).filter(|mount| {
-        let is_bind = option(mount, &["type"]).is_none_or(|kind| !others.contains(&kind));
-        is_bind && option(mount, &["from"]).is_none()
+    let mounts = mount_flag_values(instruction).filter(|mount| {
+        let is_bind = mount_option(mount, &["type"]).is_none_or(|kind| !others.contains(&kind));
+        is_bind && mount_option(mount, &["from"]).is_none()
     });
     let mut sources: Vec<String> = mounts
-        .map(|mount| option(mount, &["source", "src"]).unwrap_or_default().to_owned())
+        .map(|mount| mount_option(mount, &["source", "src"]).unwrap_or_default().to_owned())
         .collect();
     let copies = [Keyword::Copy, Keyword::Add].contains(&instruction.keyword);
     if copies && instruction.flag("from").is_none() {

@@ -63,7 +63,7 @@ impl Stages {
                     all.push(stage);
                 }
                 (Keyword::Arg, None) => {
-                    let tokens = shell_split(&instruction.arguments, &variables.global(), escape);
+                    let tokens = shell_split(&instruction.arguments, &variables.global_args(), escape);
                     for token in tokens.map_err(failed)? {
                         variables.define_global(&token);
                     }
@@ -84,9 +84,9 @@ impl Stages {
         let target = if request.target.is_empty() {
             last
         } else {
-            find(&all, &request.target).ok_or_else(|| BuildFailure::NoTarget(request.target.clone()))?
+            find_stage(&all, &request.target).ok_or_else(|| BuildFailure::NoTarget(request.target.clone()))?
         };
-        let needed = needed(&all, target);
+        let needed = required_stages(&all, target);
         Ok(Self {
             all,
             needed,
@@ -97,7 +97,7 @@ impl Stages {
     }
 
     /// The total number of steps: global `ARG`s plus the instructions of the needed stages.
-    pub(crate) fn steps(&self) -> usize {
+    pub(crate) fn step_count(&self) -> usize {
         let needed = self.needed.iter();
         self.arguments.len()
             + needed
@@ -106,12 +106,12 @@ impl Stages {
     }
 
     /// Resolves a `--from` or `from=` value to an earlier stage, if it names one.
-    pub(crate) fn find_before(&self, text: &str, before: usize) -> Option<usize> {
-        find(&self.all[..before], text)
+    pub(crate) fn find_earlier_stage(&self, text: &str, before: usize) -> Option<usize> {
+        find_stage(&self.all[..before], text)
     }
 
     /// Build arguments that no `ARG` declares.
-    pub(crate) fn unused<'a>(&self, dockerfile: &Dockerfile, request: &'a BuildRequest) -> Vec<&'a str> {
+    pub(crate) fn unused_build_args<'a>(&self, dockerfile: &Dockerfile, request: &'a BuildRequest) -> Vec<&'a str> {
         let defined: BTreeSet<String> = dockerfile
             .instructions
             .iter()
@@ -127,7 +127,7 @@ impl Stages {
 }
 
 /// Finds a stage by name or index.
-fn find(stages: &[Stage], text: &str) -> Option<usize> {
+fn find_stage(stages: &[Stage], text: &str) -> Option<usize> {
     let named = stages.iter().rposition(|stage| {
         let name = stage.name.as_deref();
         name.is_some_and(|name| name.eq_ignore_ascii_case(text))
@@ -160,7 +160,7 @@ fn parse_from(
     if platform != target_platform && !is_host_platform(&platform) {
         return Err(format!("only {target_platform} can be built here, not {platform}"));
     }
-    let image = shell_split(image, &variables.global(), escape)?;
+    let image = shell_split(image, &variables.global_args(), escape)?;
     let image = image.into_iter().next().unwrap_or_default();
     let base = if image.is_empty() {
         return Err(format!("base name ({}) should not be blank", instruction.arguments));
@@ -189,14 +189,14 @@ fn is_valid_name(name: &str) -> bool {
 }
 
 /// A stage's `ONBUILD` triggers.
-fn triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
+fn onbuild_triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
     let all = stage.instructions.iter();
     let all = all.filter(|instruction| instruction.keyword == Keyword::OnBuild);
     all.filter_map(|instruction| Dockerfile::parse_one(&instruction.arguments).ok())
 }
 
 /// The target stage and its transitive dependencies.
-fn needed(all: &[Stage], target: usize) -> Vec<usize> {
+fn required_stages(all: &[Stage], target: usize) -> Vec<usize> {
     let mut found = BTreeSet::from([target]);
     let mut pending = vec![target];
     while let Some(index) = pending.pop() {
@@ -205,10 +205,10 @@ fn needed(all: &[Stage], target: usize) -> Vec<usize> {
             Base::Stage(base) => Some(base),
             Base::Scratch | Base::Image(_) => None,
         };
-        let triggers: Vec<Instruction> = base.iter().flat_map(|base| triggers(&all[*base])).collect();
+        let triggers: Vec<Instruction> = base.iter().flat_map(|base| onbuild_triggers(&all[*base])).collect();
         let others = stage.instructions.iter().chain(&triggers);
         let others = others.flat_map(instruction_sources);
-        let others = others.filter_map(|text| find(&all[..index], text));
+        let others = others.filter_map(|text| find_stage(&all[..index], text));
         for other in base.into_iter().chain(others) {
             if found.insert(other) {
                 pending.push(other);
@@ -232,7 +232,7 @@ pub(super) fn instruction_sources(instruction: &Instruction) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    fn stages(text: &str, target: &str) -> Result<Stages, BuildFailure> {
+    fn parse_stages(text: &str, target: &str) -> Result<Stages, BuildFailure> {
         let request = BuildRequest {
             dockerfile: "Dockerfile".to_owned(),
             target: target.to_owned(),
@@ -246,17 +246,17 @@ mod tests {
 
     #[test]
     fn only_dependencies_of_target_are_built() {
-        let all = stages(MULTI_STAGE, "").expect("stages");
+        let all = parse_stages(MULTI_STAGE, "").expect("stages");
         assert_eq!(all.needed, [0, 2, 3, 4]);
-        assert_eq!(all.steps(), 9);
+        assert_eq!(all.step_count(), 9);
         assert_eq!(all.all[0].base, Base::Image("app:1".to_owned()));
         assert_eq!(all.all[2].base, Base::Stage(0));
-        assert_eq!(stages(MULTI_STAGE, "BUILD").expect("stages").needed, [0]);
-        let quoted = stages("FROM \"alpine:3\" AS x", "").expect("stages");
+        assert_eq!(parse_stages(MULTI_STAGE, "BUILD").expect("stages").needed, [0]);
+        let quoted = parse_stages("FROM \"alpine:3\" AS x", "").expect("stages");
         assert_eq!(quoted.all[0].base, Base::Image("alpine:3".to_owned()));
-        assert_eq!(stages(MULTI_STAGE, "3").expect("stages").needed, [3]);
+        assert_eq!(parse_stages(MULTI_STAGE, "3").expect("stages").needed, [3]);
         let text = "FROM a AS files\nFROM a AS parent\nONBUILD COPY --from=files /x /\nFROM parent";
-        assert_eq!(stages(text, "").expect("stages").needed, [0, 1, 2]);
+        assert_eq!(parse_stages(text, "").expect("stages").needed, [0, 1, 2]);
     }
 
     #[test]
@@ -286,9 +286,9 @@ mod tests {
                 "Dockerfile:1: FROM: invalid name for build stage: \"1st\": it must start with a letter, followed by letters, digits, - _ and .",
             ),
         ] {
-            assert_eq!(stages(text, target).expect_err(text).to_string(), error);
+            assert_eq!(parse_stages(text, target).expect_err(text).to_string(), error);
         }
-        let other = stages("FROM --platform=plan9/mips a", "").expect_err("another platform");
+        let other = parse_stages("FROM --platform=plan9/mips a", "").expect_err("another platform");
         assert!(
             other.to_string().ends_with("can be built here, not plan9/mips"),
             "{other}"

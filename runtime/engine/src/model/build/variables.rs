@@ -55,14 +55,14 @@ impl Variables {
 
     /// Defines one `NAME[=DEFAULT]` of a global `ARG`.
     pub(crate) fn define_global(&mut self, token: &str) {
-        if let Some((name, value)) = self.value_of(token) {
+        if let Some((name, value)) = self.resolve_arg(token) {
             self.global.insert(name, value);
         }
     }
 
     /// Defines one `NAME[=DEFAULT]` of an `ARG` in a stage.
     pub(crate) fn define(&mut self, token: &str) {
-        if let Some((name, value)) = self.value_of(token) {
+        if let Some((name, value)) = self.resolve_arg(token) {
             self.stage_args.retain(|entry| !has_name(entry, &name));
             self.stage_args.insert(0, format!("{name}={value}"));
         }
@@ -78,7 +78,7 @@ impl Variables {
     }
 
     /// Resolves `NAME[=DEFAULT]`. Precedence: `--build-arg`, the default, then the global value.
-    fn value_of(&self, token: &str) -> Option<(String, String)> {
+    fn resolve_arg(&self, token: &str) -> Option<(String, String)> {
         let (name, default) = match token.split_once('=') {
             Some((name, default)) => (name, Some(default)),
             None => (token, None),
@@ -92,11 +92,11 @@ impl Variables {
 
     /// Expands variables in the global scope.
     pub(crate) fn expand_global(&self, text: &str, escape: char) -> Result<String, &'static str> {
-        expand(text, &self.global(), escape)
+        expand(text, &self.global_args(), escape)
     }
 
     /// The global arguments as `NAME=VALUE`.
-    pub(crate) fn global(&self) -> Vec<String> {
+    pub(crate) fn global_args(&self) -> Vec<String> {
         let global = self.global.iter();
         global.map(|(name, value)| format!("{name}={value}")).collect()
     }

@@ -8,7 +8,7 @@ fn settings(pairs: &[&str]) -> BTreeMap<String, String> {
 }
 
 /// Formats checks on one line, such as `tcp 80, retries 3`.
-fn summary(checks: &LabelChecks) -> String {
+fn format_checks(checks: &LabelChecks) -> String {
     let probe = |probe: &Probe| match probe {
         Probe::Run { command, port } => format!("run {} {port:?}", command.join("|")),
         Probe::Connect(port) => format!("tcp {port}"),
@@ -48,7 +48,7 @@ fn parses_check_labels() {
         ),
     ] {
         let checks = LabelChecks::from_labels(&settings(labels), None).expect("checks");
-        assert_eq!(summary(&checks), expected, "{labels:?}");
+        assert_eq!(format_checks(&checks), expected, "{labels:?}");
     }
 }
 
@@ -123,7 +123,7 @@ fn parses_registrator_variables() {
         ),
     ] {
         let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
-        assert_eq!(summary(&checks), expected, "{variables:?}");
+        assert_eq!(format_checks(&checks), expected, "{variables:?}");
         assert!(errors.is_empty(), "{errors:?}");
     }
     for (variables, first_port, expected, reason) in [
@@ -137,7 +137,7 @@ fn parses_registrator_variables() {
         ),
     ] {
         let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
-        assert_eq!(summary(&checks), expected, "{variables:?}");
+        assert_eq!(format_checks(&checks), expected, "{variables:?}");
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert!(matches!(&messages[..], [one] if one.ends_with(reason)), "{messages:?}");
     }

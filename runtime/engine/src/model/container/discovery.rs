@@ -85,7 +85,7 @@ impl Container {
             return None;
         }
         let endpoints = ports.into_iter().take(MAX_REGISTERED_PORTS).map(|(port, protocol)| {
-            let published = owner.map(|owner| owner.published(port, &protocol));
+            let published = owner.map(|owner| owner.port_mappings(port, &protocol));
             let published = published.unwrap_or_default();
             let published = published
                 .first()

@@ -96,12 +96,12 @@ pub struct NetworkView {
     /// The network.
     pub network: Network,
     /// The connected containers.
-    pub rows: Vec<NetworkRow>,
+    pub rows: Vec<ConnectedContainer>,
 }
 
 /// A running container in a network.
 #[derive(Debug, Clone)]
-pub struct NetworkRow {
+pub struct ConnectedContainer {
     /// The container ID.
     pub container: String,
     /// The container name.

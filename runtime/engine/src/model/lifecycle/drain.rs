@@ -17,7 +17,7 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn drained(&mut self, number: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn on_drained(&mut self, number: u64, effects: &mut Vec<Effect>) {
         if number != self.run_number || self.phase != Phase::Running {
             return;
         }
@@ -51,7 +51,7 @@ mod tests {
         Input::Drain(Box::new(request))
     }
 
-    fn grace(number: u64) -> Effect {
+    fn grace_timer_effect(number: u64) -> Effect {
         Effect::ArmGrace { number, seconds: 10 }
     }
 
@@ -61,7 +61,12 @@ mod tests {
         assert_eq!(lifecycle.step(drain(stop(1))), [Effect::Drain(0)]);
         assert_eq!(lifecycle.step(drain(stop(2))), [], "both wait for the same drain");
         assert_eq!(lifecycle.step(Input::Drained(7)), [], "a stale drain is ignored");
-        let sent = [Effect::Signal(15), grace(0), Effect::Signal(15), grace(0)];
+        let sent = [
+            Effect::Signal(15),
+            grace_timer_effect(0),
+            Effect::Signal(15),
+            grace_timer_effect(0),
+        ];
         assert_eq!(lifecycle.step(Input::Drained(0)), sent);
         assert_eq!(lifecycle.step(Input::Exited), [Effect::Clean]);
         let done = |ticket| Effect::Outcome(ticket, Outcome::Done);

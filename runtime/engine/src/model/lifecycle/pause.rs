@@ -61,7 +61,7 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn froze(&mut self, ticket: Ticket, done: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn on_freeze_finished(&mut self, ticket: Ticket, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Freezing(ticket) {
             // The container has exited and the request was already completed. Undo a late freeze that hit the next run.
             if done && matches!(self.phase, Phase::Starting | Phase::Running) {
@@ -86,7 +86,7 @@ impl Lifecycle {
         }
     }
 
-    pub(super) fn thawed(&mut self, ticket: Option<Ticket>, done: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn on_thaw_finished(&mut self, ticket: Option<Ticket>, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Thawing(ticket) {
             // The container has exited in the meantime.
             return;

@@ -4,7 +4,7 @@ use super::{Effect, Lifecycle, Outcome, Phase, complete_all};
 
 impl Lifecycle {
     /// Fails all requests that wait for the exit. A requested restart still happens once the process exits.
-    pub(super) fn stuck(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn on_process_stuck(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Running {
             return;
         }

@@ -4,35 +4,35 @@ use super::*;
 
 const TERM: i32 = 15;
 
-fn check(lifecycle: &mut Lifecycle, input: Input, expected: &[Effect]) {
+fn assert_effects(lifecycle: &mut Lifecycle, input: Input, expected: &[Effect]) {
     let shown = format!("{input:?}");
     assert_eq!(lifecycle.step(input), expected, "after {shown}");
 }
 
-fn done(ticket: Ticket) -> Effect {
+fn success_effect(ticket: Ticket) -> Effect {
     Effect::Outcome(ticket, Outcome::Done)
 }
 
-fn started(auto_remove: bool) -> Lifecycle {
+fn started_lifecycle(auto_remove: bool) -> Lifecycle {
     let mut lifecycle = Lifecycle::idle(auto_remove);
-    check(&mut lifecycle, Input::Start(1), &[Effect::Launch]);
-    check(
+    assert_effects(&mut lifecycle, Input::Start(1), &[Effect::Launch]);
+    assert_effects(
         &mut lifecycle,
         Input::Launched,
-        &[Effect::Emit(LifecycleEvent::Started), done(1)],
+        &[Effect::Emit(LifecycleEvent::Started), success_effect(1)],
     );
     lifecycle
 }
 
 #[test]
 fn start_run_exit_remove() {
-    let mut lifecycle = started(false);
-    check(
+    let mut lifecycle = started_lifecycle(false);
+    assert_effects(
         &mut lifecycle,
         Input::Start(2),
         &[Effect::Outcome(2, Outcome::NotModified)],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Remove {
             ticket: 3,
@@ -40,14 +40,14 @@ fn start_run_exit_remove() {
         },
         &[Effect::Outcome(3, Outcome::StillRunning)],
     );
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
-    check(&mut lifecycle, Input::Cleaned, &[]);
-    check(
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[]);
+    assert_effects(
         &mut lifecycle,
         Input::Kill { ticket: 4, signal: 9 },
         &[Effect::Outcome(4, Outcome::NotRunning)],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Stop {
             ticket: 5,
@@ -56,7 +56,7 @@ fn start_run_exit_remove() {
         },
         &[Effect::Outcome(5, Outcome::NotModified)],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Remove {
             ticket: 6,
@@ -64,19 +64,19 @@ fn start_run_exit_remove() {
         },
         &[Effect::Erase],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Start(7),
         &[Effect::Outcome(7, Outcome::BeingRemoved)],
     );
-    check(&mut lifecycle, Input::Erased, &[done(6)]);
+    assert_effects(&mut lifecycle, Input::Erased, &[success_effect(6)]);
     assert_eq!(lifecycle.phase(), Phase::Gone);
 }
 
 #[test]
 fn stop_kills_after_the_grace_time() {
-    let mut lifecycle = started(false);
-    check(
+    let mut lifecycle = started_lifecycle(false);
+    assert_effects(
         &mut lifecycle,
         Input::Stop {
             ticket: 2,
@@ -85,19 +85,19 @@ fn stop_kills_after_the_grace_time() {
         },
         &[Effect::Signal(TERM), Effect::ArmGrace { number: 1, seconds: 3 }],
     );
-    check(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
-    check(
+    assert_effects(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(
         &mut lifecycle,
         Input::Cleaned,
-        &[Effect::Emit(LifecycleEvent::Stopped), done(2)],
+        &[Effect::Emit(LifecycleEvent::Stopped), success_effect(2)],
     );
-    check(&mut lifecycle, Input::GraceOver(1), &[]);
+    assert_effects(&mut lifecycle, Input::GraceOver(1), &[]);
 }
 
 #[test]
 fn grace_of_an_earlier_stop_does_not_kill_the_next_run() {
-    let mut lifecycle = started(false);
+    let mut lifecycle = started_lifecycle(false);
     lifecycle.step(Input::Stop {
         ticket: 2,
         signal: TERM,
@@ -112,12 +112,12 @@ fn grace_of_an_earlier_stop_does_not_kill_the_next_run() {
         signal: TERM,
         grace: Grace::Endless,
     });
-    check(&mut lifecycle, Input::GraceOver(1), &[]);
+    assert_effects(&mut lifecycle, Input::GraceOver(1), &[]);
 }
 
 #[test]
 fn later_stop_does_not_cancel_earlier_timeout() {
-    let mut lifecycle = started(false);
+    let mut lifecycle = started_lifecycle(false);
     let stop = |ticket, grace| Input::Stop {
         ticket,
         signal: TERM,
@@ -125,13 +125,13 @@ fn later_stop_does_not_cancel_earlier_timeout() {
     };
     lifecycle.step(stop(2, Grace::Seconds(1)));
     lifecycle.step(stop(3, Grace::Endless));
-    check(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
+    assert_effects(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
 }
 
 #[test]
 fn restart_cleans_before_it_launches() {
-    let mut lifecycle = started(true);
-    check(
+    let mut lifecycle = started_lifecycle(true);
+    assert_effects(
         &mut lifecycle,
         Input::Restart {
             ticket: 2,
@@ -140,29 +140,29 @@ fn restart_cleans_before_it_launches() {
         },
         &[Effect::Signal(TERM)],
     );
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
-    check(
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(
         &mut lifecycle,
         Input::Cleaned,
         &[Effect::Emit(LifecycleEvent::Stopped), Effect::Launch],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Launched,
         &[
             Effect::Emit(LifecycleEvent::Started),
             Effect::Emit(LifecycleEvent::Restarted),
-            done(2),
+            success_effect(2),
         ],
     );
 }
 
 #[test]
 fn auto_remove_removes_container_after_exit() {
-    let mut lifecycle = started(true);
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
-    check(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
-    check(
+    let mut lifecycle = started_lifecycle(true);
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
+    assert_effects(
         &mut lifecycle,
         Input::Remove {
             ticket: 2,
@@ -170,23 +170,23 @@ fn auto_remove_removes_container_after_exit() {
         },
         &[],
     );
-    check(&mut lifecycle, Input::Erased, &[done(2)]);
+    assert_effects(&mut lifecycle, Input::Erased, &[success_effect(2)]);
 }
 
 #[test]
 fn failed_launch_can_be_retried_unless_auto_remove() {
     let mut lifecycle = Lifecycle::idle(false);
     lifecycle.step(Input::Start(1));
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::LaunchFailed,
         &[Effect::Outcome(1, Outcome::LaunchFailed)],
     );
-    check(&mut lifecycle, Input::Start(2), &[Effect::Launch]);
+    assert_effects(&mut lifecycle, Input::Start(2), &[Effect::Launch]);
     let mut lifecycle = Lifecycle::idle(true);
     lifecycle.step(Input::Start(1));
-    check(&mut lifecycle, Input::LaunchFailed, &[Effect::Erase]);
-    check(
+    assert_effects(&mut lifecycle, Input::LaunchFailed, &[Effect::Erase]);
+    assert_effects(
         &mut lifecycle,
         Input::Erased,
         &[Effect::Outcome(1, Outcome::LaunchFailed)],
@@ -197,7 +197,7 @@ fn failed_launch_can_be_retried_unless_auto_remove() {
 fn a_stop_during_the_launch_is_delivered_after_it() {
     let mut lifecycle = Lifecycle::idle(false);
     lifecycle.step(Input::Start(1));
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Stop {
             ticket: 2,
@@ -206,12 +206,12 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
         },
         &[],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Launched,
         &[
             Effect::Emit(LifecycleEvent::Started),
-            done(1),
+            success_effect(1),
             Effect::Signal(TERM),
             Effect::ArmGrace { number: 1, seconds: 5 },
         ],
@@ -220,25 +220,25 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
 
 #[test]
 fn force_removes_a_running_container() {
-    let mut lifecycle = started(false);
-    check(
+    let mut lifecycle = started_lifecycle(false);
+    assert_effects(
         &mut lifecycle,
         Input::Remove { ticket: 2, force: true },
         &[Effect::Signal(9)],
     );
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
-    check(
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(
         &mut lifecycle,
         Input::Start(3),
         &[Effect::Outcome(3, Outcome::BeingRemoved)],
     );
-    check(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
-    check(
+    assert_effects(&mut lifecycle, Input::Cleaned, &[Effect::Erase]);
+    assert_effects(
         &mut lifecycle,
         Input::EraseFailed,
         &[Effect::Outcome(2, Outcome::EraseFailed)],
     );
-    check(
+    assert_effects(
         &mut lifecycle,
         Input::Remove {
             ticket: 4,
@@ -378,41 +378,45 @@ fn policy_restarts_until_manual_stop() {
     let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
     lifecycle.step(Input::Start(1));
     lifecycle.step(Input::Launched);
-    check(&mut lifecycle, Input::Exited, &[Effect::Clean]);
+    assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     let wait = |number, milliseconds| Effect::ArmRestart { number, milliseconds };
-    check(&mut lifecycle, Input::Cleaned, &[wait(1, 100)]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[wait(1, 100)]);
     let remove = |ticket| Input::Remove { ticket, force: false };
-    check(&mut lifecycle, remove(2), &[Effect::Outcome(2, Outcome::StillRunning)]);
-    check(&mut lifecycle, Input::RestartDue(0), &[]);
-    check(&mut lifecycle, Input::RestartDue(1), &[Effect::Launch]);
-    check(
+    assert_effects(&mut lifecycle, remove(2), &[Effect::Outcome(2, Outcome::StillRunning)]);
+    assert_effects(&mut lifecycle, Input::RestartDue(0), &[]);
+    assert_effects(&mut lifecycle, Input::RestartDue(1), &[Effect::Launch]);
+    assert_effects(
         &mut lifecycle,
         Input::Launched,
         &[Effect::Emit(LifecycleEvent::Started)],
     );
     lifecycle.step(Input::Exited);
-    check(&mut lifecycle, Input::Cleaned, &[wait(2, 200)]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[wait(2, 200)]);
     let stop = Input::Stop {
         ticket: 3,
         signal: TERM,
         grace: Grace::Endless,
     };
-    check(
+    assert_effects(
         &mut lifecycle,
         stop,
-        &[Effect::CancelRestart, Effect::Emit(LifecycleEvent::Stopped), done(3)],
+        &[
+            Effect::CancelRestart,
+            Effect::Emit(LifecycleEvent::Stopped),
+            success_effect(3),
+        ],
     );
-    check(&mut lifecycle, Input::RestartDue(2), &[]);
+    assert_effects(&mut lifecycle, Input::RestartDue(2), &[]);
     // A manual start resets the backoff.
     lifecycle.step(Input::Start(4));
     lifecycle.step(Input::Launched);
     lifecycle.step(Input::Exited);
-    check(&mut lifecycle, Input::Cleaned, &[wait(3, 100)]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[wait(3, 100)]);
     lifecycle.step(Input::Start(5));
     lifecycle.step(Input::Launched);
     lifecycle.step(Input::Kill { ticket: 6, signal: 9 });
     lifecycle.step(Input::Exited);
-    check(&mut lifecycle, Input::Cleaned, &[]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[]);
 }
 
 #[test]
@@ -426,22 +430,26 @@ fn kill_between_runs_cancels_restarts() {
         lifecycle
     };
     let mut lifecycle = exited();
-    check(&mut lifecycle, kill(2, 1), &[Effect::CancelRestart]);
-    check(&mut lifecycle, Input::Cleaned, &[done(2)]);
+    assert_effects(&mut lifecycle, kill(2, 1), &[Effect::CancelRestart]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[success_effect(2)]);
     assert_eq!(lifecycle.phase(), Phase::Idle);
     let mut lifecycle = exited();
     lifecycle.step(Input::Cleaned);
-    check(&mut lifecycle, kill(2, SIGKILL), &[Effect::CancelRestart, done(2)]);
-    check(&mut lifecycle, Input::RestartDue(1), &[]);
+    assert_effects(
+        &mut lifecycle,
+        kill(2, SIGKILL),
+        &[Effect::CancelRestart, success_effect(2)],
+    );
+    assert_effects(&mut lifecycle, Input::RestartDue(1), &[]);
     // The next launch is already in progress.
     let mut lifecycle = exited();
     lifecycle.step(Input::Cleaned);
     lifecycle.step(Input::RestartDue(1));
-    check(&mut lifecycle, kill(2, SIGKILL), &[]);
+    assert_effects(&mut lifecycle, kill(2, SIGKILL), &[]);
     let signalled = [Effect::Emit(LifecycleEvent::Started), Effect::Signal(SIGKILL)];
-    check(&mut lifecycle, Input::Launched, &signalled);
+    assert_effects(&mut lifecycle, Input::Launched, &signalled);
     lifecycle.step(Input::Exited);
-    check(&mut lifecycle, Input::Cleaned, &[done(2)]);
+    assert_effects(&mut lifecycle, Input::Cleaned, &[success_effect(2)]);
     assert_eq!(lifecycle.phase(), Phase::Idle);
 }
 
@@ -451,12 +459,12 @@ fn failed_start_is_retried_unless_manual() {
     let failed = |ticket| Effect::Outcome(ticket, Outcome::LaunchFailed);
     let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
     lifecycle.step(Input::Start(1));
-    check(&mut lifecycle, Input::LaunchFailed, &[failed(1)]);
+    assert_effects(&mut lifecycle, Input::LaunchFailed, &[failed(1)]);
     // A policy start at engine startup.
     lifecycle.step(Input::StartByPolicy(2));
-    check(&mut lifecycle, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
+    assert_effects(&mut lifecycle, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
     lifecycle.step(Input::RestartDue(1));
-    check(&mut lifecycle, Input::LaunchFailed, &[wait(2, 200)]);
+    assert_effects(&mut lifecycle, Input::LaunchFailed, &[wait(2, 200)]);
     lifecycle.step(Input::RestartDue(2));
     lifecycle.step(Input::Launched);
     // A restart of a running container.
@@ -468,7 +476,7 @@ fn failed_start_is_retried_unless_manual() {
     lifecycle.step(restart);
     lifecycle.step(Input::Exited);
     lifecycle.step(Input::Cleaned);
-    check(&mut lifecycle, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
+    assert_effects(&mut lifecycle, Input::LaunchFailed, &[wait(3, 100), failed(3)]);
     // A stop arrives during the launch.
     lifecycle.step(Input::RestartDue(3));
     let stop = Input::Stop {
@@ -477,6 +485,10 @@ fn failed_start_is_retried_unless_manual() {
         grace: Grace::Endless,
     };
     lifecycle.step(stop);
-    check(&mut lifecycle, Input::LaunchFailed, &[Effect::CancelRestart, done(4)]);
+    assert_effects(
+        &mut lifecycle,
+        Input::LaunchFailed,
+        &[Effect::CancelRestart, success_effect(4)],
+    );
     assert_eq!(lifecycle.phase(), Phase::Idle);
 }

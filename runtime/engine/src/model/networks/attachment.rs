@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
-use super::{Network, Networks, find_pseudo_network, masked6};
+use super::{Network, Networks, find_pseudo_network, ipv6_network_address};
 use crate::model::attachments::{Attachment, BRIDGE, TargetAlias};
 use crate::model::network_failure::NetworkFailure;
 
@@ -30,16 +30,16 @@ pub(crate) fn normalize_pseudo_networks(request: &mut CreateRequest) {
 }
 
 /// The networks of a create request, `NetworkMode` first. A missing network is an error only at start.
-pub(crate) fn attachments(
+pub(crate) fn requested_attachments(
     networks: &Networks,
     request: &CreateRequest,
     id_of: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Vec<Attachment>, NetworkFailure> {
-    let mode = public_name(&request.host_config.network_mode);
+    let mode = canonical_network_name(&request.host_config.network_mode);
     let mut all = vec![(mode, EndpointSettings::default())];
     for (name, settings) in &request.networking_config.endpoints_config {
         let settings = settings.clone().unwrap_or_default();
-        let name = public_name(name);
+        let name = canonical_network_name(name);
         let same = |other: &str| {
             other == name
                 || match (networks.find(other), networks.find(name)) {
@@ -59,12 +59,12 @@ pub(crate) fn attachments(
     }
     let parsed = all.into_iter().map(|(name, settings)| match networks.find(name) {
         Ok(network) => Attachment::from_settings(network, &settings, id_of),
-        Err(_) => Ok(Attachment::plain(name, name)),
+        Err(_) => Ok(Attachment::without_options(name, name)),
     });
     parsed.collect()
 }
 
-fn public_name(name: &str) -> &str {
+fn canonical_network_name(name: &str) -> &str {
     match name {
         "" | "default" => BRIDGE,
         name => name,
@@ -78,8 +78,8 @@ impl Attachment {
         settings: &EndpointSettings,
         id_of: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, NetworkFailure> {
-        let mut attachment = Self::plain(&network.id, &network.name);
-        attachment.aliases = aliases(settings.aliases.as_deref().unwrap_or_default())?;
+        let mut attachment = Self::without_options(&network.id, &network.name);
+        attachment.aliases = validate_aliases(settings.aliases.as_deref().unwrap_or_default())?;
         if network.is_default_bridge() && !attachment.aliases.is_empty() {
             return Err(NetworkFailure::Refused(
                 "network-scoped alias is supported only for containers in user defined networks",
@@ -96,7 +96,7 @@ impl Attachment {
         }
         check_addresses(network, &attachment)?;
         if !settings.mac_address.is_empty() {
-            attachment.mac = Some(mac(&settings.mac_address)?);
+            attachment.mac = Some(parse_mac(&settings.mac_address)?);
         }
         attachment.options = settings.driver_opts.clone().unwrap_or_default();
         if attachment
@@ -146,7 +146,7 @@ impl TargetAlias {
     }
 }
 
-fn aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure> {
+fn validate_aliases(requested: &[String]) -> Result<Vec<String>, NetworkFailure> {
     if requested.len() > MAX_ALIASES {
         return Err(NetworkFailure::Refused("too many aliases: the limit is 64"));
     }
@@ -192,15 +192,14 @@ fn check_addresses(network: &Network, attachment: &Attachment) -> Result<(), Net
         ));
     }
     if let Some(address) = attachment.ipv4
-        && !network.pool().contains(address)
+        && !network.new_address_pool().contains(address)
     {
         return Err(NetworkFailure::NotInSubnet(address.to_string()));
     }
     if let Some(address) = attachment.ipv6 {
-        let inside = network
-            .ipv6
-            .as_ref()
-            .is_some_and(|ipv6| masked6(address, ipv6.subnet.1) == ipv6.subnet.0 && address != ipv6.subnet.0);
+        let inside = network.ipv6.as_ref().is_some_and(|ipv6| {
+            ipv6_network_address(address, ipv6.subnet.1) == ipv6.subnet.0 && address != ipv6.subnet.0
+        });
         if !inside {
             return Err(NetworkFailure::NotInSubnet(address.to_string()));
         }
@@ -209,7 +208,7 @@ fn check_addresses(network: &Network, attachment: &Attachment) -> Result<(), Net
 }
 
 /// Parses a unicast MAC address separated by colons or hyphens.
-fn mac(text: &str) -> Result<[u8; 6], NetworkFailure> {
+fn parse_mac(text: &str) -> Result<[u8; 6], NetworkFailure> {
     let invalid = |reason| NetworkFailure::Invalid {
         option: "MAC address",
         value: text.to_owned(),

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use berth_wire::docker::{IpamConfig, NetworkCreate};
 
-use super::{Network, Network6, Networks, masked6};
+use super::{Ipv6NetworkConfig, Network, Networks, ipv6_network_address};
 use crate::model::error::Failure;
 use crate::model::network_failure::NetworkFailure;
 
@@ -22,10 +22,10 @@ pub(crate) struct NetworkSpec {
 }
 
 /// Sensible IPv4 prefix lengths that leave space for a gateway and a container.
-const PREFIXES: std::ops::RangeInclusive<u8> = 8..=30;
+const IPV4_PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 8..=30;
 
 /// Valid IPv6 prefix lengths.
-const PREFIXES6: std::ops::RangeInclusive<u8> = 16..=112;
+const IPV6_PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 16..=112;
 
 /// Combined size limit of the name, labels and options.
 const MAX_METADATA_BYTES: usize = 16 * 1024;
@@ -39,8 +39,8 @@ pub(crate) fn resolve_network(
     now: i64,
 ) -> Result<Network, Failure> {
     let request = &spec.request;
-    check(request)?;
-    networks.check_new(&request.name)?;
+    validate_request(request)?;
+    networks.check_can_create(&request.name)?;
     let options = Options::parse(&request.options)?;
     let configs = request.ipam.iter().flat_map(|ipam| &ipam.config);
     let (v6_configs, v4_config): (Vec<&IpamConfig>, Vec<&IpamConfig>) = configs
@@ -51,7 +51,7 @@ pub(crate) fn resolve_network(
         [one] => Some(*one),
         _ => return Err(Failure::Unsupported("more than one IPv4 subnet of a network")),
     };
-    let ipv6 = ipv6(networks, spec, &v6_configs, id)?;
+    let ipv6 = resolve_ipv6_config(networks, spec, &v6_configs, id)?;
     let mut network = Network {
         id: id.to_owned(),
         name: request.name.clone(),
@@ -62,7 +62,9 @@ pub(crate) fn resolve_network(
         internal: request.internal,
         masquerade: options.masquerade,
         connected: options.enable_icc,
-        bridge: options.name.unwrap_or_else(|| networks.interface(default_bridge, id)),
+        bridge: options
+            .name
+            .unwrap_or_else(|| networks.new_bridge_name(default_bridge, id)),
         subnet: (Ipv4Addr::UNSPECIFIED, 0),
         gateway: Ipv4Addr::UNSPECIFIED,
         range: None,
@@ -70,11 +72,11 @@ pub(crate) fn resolve_network(
         chosen: v4_config.is_some_and(|config| !config.subnet.is_empty()),
         ipv6,
     };
-    ipv4(networks, spec, v4_config, &mut network)?;
+    configure_ipv4(networks, spec, v4_config, &mut network)?;
     Ok(network)
 }
 
-fn check(request: &NetworkCreate) -> Result<(), Failure> {
+fn validate_request(request: &NetworkCreate) -> Result<(), Failure> {
     let invalid = |option, value: &str, reason| NetworkFailure::Invalid {
         option,
         value: value.chars().take(64).collect(),
@@ -191,7 +193,7 @@ impl Options {
     }
 }
 
-fn invalid(option: &'static str, value: &str, reason: &'static str) -> NetworkFailure {
+fn invalid_option(option: &'static str, value: &str, reason: &'static str) -> NetworkFailure {
     NetworkFailure::Invalid {
         option,
         value: value.to_owned(),
@@ -209,11 +211,11 @@ fn parse_cidr<T: std::str::FromStr>(option: &'static str, text: &str) -> Result<
     });
     parts.ok_or_else(|| match option {
         "subnet" => NetworkFailure::Subnet(text.to_owned()),
-        _ => invalid(option, text, "not in CIDR notation"),
+        _ => invalid_option(option, text, "not in CIDR notation"),
     })
 }
 
-fn ipv4(
+fn configure_ipv4(
     networks: &Networks,
     spec: &NetworkSpec,
     config: Option<&IpamConfig>,
@@ -230,8 +232,8 @@ fn ipv4(
         networks.free_subnet(&spec.used).ok_or(NetworkFailure::NoSubnetLeft)?
     } else {
         let (address, length): (Ipv4Addr, u8) = parse_cidr("subnet", &config.subnet)?;
-        if !PREFIXES.contains(&length) {
-            return Err(invalid(
+        if !IPV4_PREFIX_LENGTHS.contains(&length) {
+            return Err(invalid_option(
                 "subnet",
                 &config.subnet,
                 "the prefix length must be from 8 to 30",
@@ -242,7 +244,11 @@ fn ipv4(
     };
     let (first, length) = network.subnet;
     if first.is_loopback() || first.is_multicast() || first.is_unspecified() || first.is_link_local() {
-        return Err(invalid("subnet", &config.subnet, "not a usable subnet for containers"));
+        return Err(invalid_option(
+            "subnet",
+            &config.subnet,
+            "not a usable subnet for containers",
+        ));
     }
     let on_host = |used: &(Ipv4Addr, u8)| berth_plan::ipam::overlap(*used, network.subnet);
     if networks.overlaps(network.subnet) || spec.used.iter().any(on_host) {
@@ -254,7 +260,7 @@ fn ipv4(
         let address: Ipv4Addr = config
             .gateway
             .parse()
-            .map_err(|_| invalid("gateway", &config.gateway, "not an IPv4 address"))?;
+            .map_err(|_| invalid_option("gateway", &config.gateway, "not an IPv4 address"))?;
         address
     };
     let all = berth_plan::ipam::Pool::with_range(network.subnet, None, []);
@@ -264,14 +270,18 @@ fn ipv4(
     if !config.ip_range.is_empty() {
         let part: (Ipv4Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
         if part.1 < length || part.1 > 32 || !berth_plan::ipam::overlap(part, network.subnet) {
-            return Err(invalid("ip-range", &config.ip_range, "it is not a part of the subnet"));
+            return Err(invalid_option(
+                "ip-range",
+                &config.ip_range,
+                "it is not a part of the subnet",
+            ));
         }
         network.range = Some(part);
     }
     for (name, text) in &config.auxiliary_addresses {
         let address: Ipv4Addr = text
             .parse()
-            .map_err(|_| invalid("auxiliary address", text, "not an IPv4 address"))?;
+            .map_err(|_| invalid_option("auxiliary address", text, "not an IPv4 address"))?;
         if !all.contains(address) {
             return Err(NetworkFailure::NotInSubnet(text.clone()));
         }
@@ -280,12 +290,12 @@ fn ipv4(
     Ok(())
 }
 
-fn ipv6(
+fn resolve_ipv6_config(
     networks: &Networks,
     spec: &NetworkSpec,
     configs: &[&IpamConfig],
     id: &str,
-) -> Result<Option<Network6>, Failure> {
+) -> Result<Option<Ipv6NetworkConfig>, Failure> {
     let enabled = spec.request.enable_ipv6 == Some(true);
     let config = match configs {
         [] if !enabled => return Ok(None),
@@ -300,17 +310,17 @@ fn ipv6(
         _ => return Err(Failure::Unsupported("more than one IPv6 subnet of a network")),
     };
     let (address, length): (Ipv6Addr, u8) = parse_cidr("subnet", &config.subnet)?;
-    if !PREFIXES6.contains(&length) {
-        return Err(invalid(
+    if !IPV6_PREFIX_LENGTHS.contains(&length) {
+        return Err(invalid_option(
             "subnet",
             &config.subnet,
             "the IPv6 prefix length must be from 16 to 112",
         )
         .into());
     }
-    let subnet = masked6(address, length);
+    let subnet = ipv6_network_address(address, length);
     if subnet.is_loopback() || subnet.is_multicast() || subnet.is_unspecified() {
-        return Err(invalid("subnet", &config.subnet, "not a usable subnet for containers").into());
+        return Err(invalid_option("subnet", &config.subnet, "not a usable subnet for containers").into());
     }
     if networks.overlaps6((subnet, length)) {
         return Err(NetworkFailure::Overlap.into());
@@ -321,37 +331,41 @@ fn ipv6(
         let gateway: Ipv6Addr = config
             .gateway
             .parse()
-            .map_err(|_| invalid("gateway", &config.gateway, "not an IPv6 address"))?;
-        if masked6(gateway, length) != subnet || gateway == subnet {
+            .map_err(|_| invalid_option("gateway", &config.gateway, "not an IPv6 address"))?;
+        if ipv6_network_address(gateway, length) != subnet || gateway == subnet {
             return Err(NetworkFailure::NotInSubnet(gateway.to_string()).into());
         }
         gateway
     };
-    Ok(Some(Network6 {
+    Ok(Some(Ipv6NetworkConfig {
         subnet: (subnet, length),
         gateway,
-        range: range6(config, (subnet, length))?,
+        range: parse_ipv6_range(config, (subnet, length))?,
         kept: auxiliary_ipv6(config, (subnet, length))?,
     }))
 }
 
-fn range6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Option<(Ipv6Addr, u8)>, NetworkFailure> {
+fn parse_ipv6_range(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Option<(Ipv6Addr, u8)>, NetworkFailure> {
     if config.ip_range.is_empty() {
         return Ok(None);
     }
     let (address, length): (Ipv6Addr, u8) = parse_cidr("ip-range", &config.ip_range)?;
-    if length < subnet.1 || masked6(address, subnet.1) != subnet.0 {
-        return Err(invalid("ip-range", &config.ip_range, "it is not a part of the subnet"));
+    if length < subnet.1 || ipv6_network_address(address, subnet.1) != subnet.0 {
+        return Err(invalid_option(
+            "ip-range",
+            &config.ip_range,
+            "it is not a part of the subnet",
+        ));
     }
-    Ok(Some((masked6(address, length), length)))
+    Ok(Some((ipv6_network_address(address, length), length)))
 }
 
 fn auxiliary_ipv6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
     let address = |(name, text): (&String, &String)| {
         let address: Ipv6Addr = text
             .parse()
-            .map_err(|_| invalid("auxiliary address", text, "not an IPv6 address"))?;
-        if masked6(address, subnet.1) != subnet.0 {
+            .map_err(|_| invalid_option("auxiliary address", text, "not an IPv6 address"))?;
+        if ipv6_network_address(address, subnet.1) != subnet.0 {
             return Err(NetworkFailure::NotInSubnet(text.clone()));
         }
         Ok((name.clone(), address))
@@ -360,20 +374,20 @@ fn auxiliary_ipv6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMa
 }
 
 /// A unique local /64 (RFC 4193), using 40 bits of the random network ID.
-fn unique_local_ipv6(networks: &Networks, id: &str) -> Network6 {
+fn unique_local_ipv6(networks: &Networks, id: &str) -> Ipv6NetworkConfig {
     /// The `fd00::/8` prefix.
-    const LOCAL: u128 = 0xfd << 120;
-    const DIGITS: usize = 10;
-    const PREFIX: u8 = 64;
+    const UNIQUE_LOCAL_PREFIX: u128 = 0xfd << 120;
+    const GLOBAL_ID_HEX_DIGITS: usize = 10;
+    const PREFIX_LEN: u8 = 64;
     let subnet = |at: usize| {
-        let digits = id.get(at..at + DIGITS).unwrap_or_default();
+        let digits = id.get(at..at + GLOBAL_ID_HEX_DIGITS).unwrap_or_default();
         let global = u128::from_str_radix(digits, 16).unwrap_or_default();
-        (Ipv6Addr::from(LOCAL | global << 80), PREFIX)
+        (Ipv6Addr::from(UNIQUE_LOCAL_PREFIX | global << 80), PREFIX_LEN)
     };
-    let mut all = (0..id.len().saturating_sub(DIGITS)).map(subnet);
+    let mut all = (0..id.len().saturating_sub(GLOBAL_ID_HEX_DIGITS)).map(subnet);
     let subnet = all.find(|subnet| !networks.overlaps6(*subnet));
-    let subnet = subnet.unwrap_or((Ipv6Addr::from(LOCAL), PREFIX));
-    Network6 {
+    let subnet = subnet.unwrap_or((Ipv6Addr::from(UNIQUE_LOCAL_PREFIX), PREFIX_LEN));
+    Ipv6NetworkConfig {
         subnet,
         gateway: Ipv6Addr::from(u128::from(subnet.0) + 1),
         range: None,

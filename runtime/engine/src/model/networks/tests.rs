@@ -121,7 +121,7 @@ fn addresses_are_allocated_exclusively() {
         std::iter::from_fn(|| all.allocate_endpoint(&plain, &id, "eth0".to_owned(), new_id()).ok()).collect();
     let found: Vec<String> = endpoints
         .iter()
-        .flat_map(Address::all)
+        .flat_map(Address::ip_addresses)
         .map(|address| address.to_string())
         .collect();
     assert_eq!(found[..4], ["10.9.0.2", "fd00:9::2", "10.9.0.3", "fd00:9::3"]);

@@ -97,7 +97,7 @@ const COLUMNS: [(&str, &str, Field); 39] = [
     ("pgid", "PGID", Field::Group),
 ];
 
-const FULL: [(&str, Field); 8] = [
+const PS_EF_COLUMNS: [(&str, Field); 8] = [
     ("UID", Field::User),
     ("PID", Field::Pid),
     ("PPID", Field::Parent),
@@ -108,7 +108,7 @@ const FULL: [(&str, Field); 8] = [
     ("CMD", Field::Command),
 ];
 
-const USERS: [(&str, Field); 11] = [
+const PS_AUX_COLUMNS: [(&str, Field); 11] = [
     ("USER", Field::User),
     ("PID", Field::Pid),
     ("%CPU", Field::Percent),
@@ -139,8 +139,8 @@ impl PsFormat {
         };
         let args: Vec<&str> = arguments.split_ascii_whitespace().collect();
         match args.as_slice() {
-            [] | ["-ef" | "-fe"] | ["-e", "-f"] => return Ok(preset(&FULL)),
-            ["aux" | "-aux" | "axu"] => return Ok(preset(&USERS)),
+            [] | ["-ef" | "-fe"] | ["-e", "-f"] => return Ok(preset(&PS_EF_COLUMNS)),
+            ["aux" | "-aux" | "axu"] => return Ok(preset(&PS_AUX_COLUMNS)),
             _ => {}
         }
         let unsupported = || PsFormatError::Arguments(arguments.to_owned());
@@ -156,7 +156,7 @@ impl PsFormat {
                     .ok_or_else(unsupported)?,
             };
             for name in list.split(',').filter(|name| !name.is_empty()) {
-                columns.push(column(name)?);
+                columns.push(parse_column(name)?);
             }
         }
         if columns.is_empty() || columns.len() > MAX_COLUMNS {
@@ -181,7 +181,7 @@ impl PsFormat {
 }
 
 /// Parses `name` or `name=TITLE`.
-fn column(text: &str) -> Result<(String, Field), PsFormatError> {
+fn parse_column(text: &str) -> Result<(String, Field), PsFormatError> {
     let (name, title) = text
         .split_once('=')
         .map_or((text, None), |(name, title)| (name, Some(title)));
@@ -207,11 +207,11 @@ fn format_field(field: Field, process: &Process, host: &Host) -> String {
         Field::State => process.state.to_string(),
         Field::StatFlags => process.stat_flags(),
         Field::Terminal => process.terminal_name(),
-        Field::Time => clock(used, true),
+        Field::Time => format_duration(used, true),
         Field::ShortTime => format!("{}:{:02}", used / 60, used % 60),
-        Field::Elapsed => clock(process.age(host), false),
+        Field::Elapsed => format_duration(process.age(host), false),
         Field::ElapsedSeconds => process.age(host).to_string(),
-        Field::Started => started(process, host),
+        Field::Started => format_start_time(process, host),
         Field::Load => (process.cpu_permille(host) / 10).to_string(),
         Field::Percent => tenths(process.cpu_permille(host)),
         Field::MemoryPercent => {
@@ -230,7 +230,7 @@ fn format_field(field: Field, process: &Process, host: &Host) -> String {
 }
 
 /// Formats `[d-]hh:mm:ss`, omitting zero hours unless `hours` is set.
-fn clock(seconds: u64, hours: bool) -> String {
+fn format_duration(seconds: u64, hours: bool) -> String {
     let (days, rest) = (seconds / DAY, seconds % DAY);
     let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
     match () {
@@ -241,7 +241,7 @@ fn clock(seconds: u64, hours: bool) -> String {
 }
 
 /// The start time in UTC if within the last 24 hours, otherwise the date.
-fn started(process: &Process, host: &Host) -> String {
+fn format_start_time(process: &Process, host: &Host) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
     ];
@@ -277,7 +277,7 @@ mod tests {
         }
     }
 
-    fn check(arguments: &str) -> String {
+    fn format_sample(arguments: &str) -> String {
         match PsFormat::parse(arguments) {
             Ok(view) => format!(
                 "{} | {}",
@@ -291,28 +291,28 @@ mod tests {
     #[test]
     fn formats_presets_and_custom_columns() {
         let full = "UID PID PPID C STIME TTY TIME CMD | app 41 7 3 22:13 pts/0 00:00:03 a -x y z";
-        assert_eq!(check(""), full);
-        assert_eq!(check("-ef"), full);
+        assert_eq!(format_sample(""), full);
+        assert_eq!(format_sample("-ef"), full);
         assert_eq!(
-            check("aux"),
+            format_sample("aux"),
             "USER PID %CPU %MEM VSZ RSS TTY STAT START TIME COMMAND | app 41 3.0 25.0 8000 1200 pts/0 Ssl+ 22:13 0:03 a -x y z"
         );
         assert_eq!(
-            check("-o pid,ppid,comm,etime"),
+            format_sample("-o pid,ppid,comm,etime"),
             "PID PPID COMMAND ELAPSED | 41 7 a (b) c 01:40"
         );
-        assert_eq!(check("-eo pid=NUMBER,args"), "NUMBER COMMAND | 41 a -x y z");
-        assert_eq!(check("-o pid -o user"), "PID USER | 41 app");
-        assert_eq!(check("-opid,pri,ni"), "PID PRI NI | 41 19 0");
+        assert_eq!(format_sample("-eo pid=NUMBER,args"), "NUMBER COMMAND | 41 a -x y z");
+        assert_eq!(format_sample("-o pid -o user"), "PID USER | 41 app");
+        assert_eq!(format_sample("-opid,pri,ni"), "PID PRI NI | 41 19 0");
     }
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        assert_eq!(check("-o comm"), "Couldn't find PID field in ps output");
-        assert!(check("-o pid,nothing").contains("\"nothing\""));
-        assert!(check("--forest").contains("not supported"));
-        assert!(check("-o").contains("not supported"));
-        assert!(check(&format!("-o {}", "pid,".repeat(100))).contains("not supported"));
-        assert_eq!(clock(90_061, true), "1-01:01:01");
+        assert_eq!(format_sample("-o comm"), "Couldn't find PID field in ps output");
+        assert!(format_sample("-o pid,nothing").contains("\"nothing\""));
+        assert!(format_sample("--forest").contains("not supported"));
+        assert!(format_sample("-o").contains("not supported"));
+        assert!(format_sample(&format!("-o {}", "pid,".repeat(100))).contains("not supported"));
+        assert_eq!(format_duration(90_061, true), "1-01:01:01");
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Containers, EngineHandle};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
-use crate::model::inputs::Change;
+use crate::model::inputs::LifecycleOperation;
 use crate::model::merge;
 
 /// Options of a commit.
@@ -37,19 +37,26 @@ impl Containers<'_> {
     pub async fn commit(self, reference: &str, commit: Commit) -> Result<String, Failure> {
         let files = self.files(reference).await?;
         let container = Arc::clone(files.container());
-        let config = merged(&container.config, &commit.config)?;
+        let config = merge_image_config(&container.config, &commit.config)?;
         let pauses = commit.pauses && container.run.status == Status::Running && !container.run.paused;
         let (engine, options, source) = (self.0.clone(), commit.clone(), Arc::clone(&container));
         // Run in a separate task, so that a client disconnect cannot leave the container paused.
         let result = tokio::spawn(async move {
             let id = &source.id;
             if pauses {
-                engine.handle.change(id, Change::Pause).await?;
+                engine
+                    .handle
+                    .apply_lifecycle_operation(id, LifecycleOperation::Pause)
+                    .await?;
             }
             let result = create_image(&engine, &source, options, config).await;
             if pauses {
                 // The unpause fails if the container was stopped in the meantime.
-                if let Err(error) = engine.handle.change(id, Change::Unpause).await {
+                if let Err(error) = engine
+                    .handle
+                    .apply_lifecycle_operation(id, LifecycleOperation::Unpause)
+                    .await
+                {
                     tracing::warn!(container = id, %error, "a container was not unpaused after a commit");
                 }
             }
@@ -76,7 +83,7 @@ async fn create_image(
 ) -> Result<String, Failure> {
     let container_dir = engine.actions.directory(&container.id);
     let image_id = container.image_id.clone();
-    let ids = engine.actions.ids_of(container);
+    let ids = engine.actions.id_mapping_of(container);
     let created_by = container
         .config
         .cmd
@@ -100,7 +107,7 @@ async fn create_image(
 }
 
 /// The new image's configuration: the request merged over the container's, by the same rules as for create.
-fn merged(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Failure> {
+fn merge_image_config(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Failure> {
     let overrides = if overrides.is_null() {
         ContainerConfig::default()
     } else {
@@ -112,7 +119,7 @@ fn merged(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Fa
         config: overrides,
         ..CreateRequest::default()
     };
-    let mut merged = image_config(&merge::config(&request, &container, ""))?;
+    let mut merged = image_config(&merge::merge_config(&request, &container, ""))?;
     merged.shell = shell.or_else(|| container.shell.take());
     merged.on_build = triggers.or_else(|| container.on_build.take());
     Ok(merged)
@@ -133,7 +140,7 @@ mod tests {
                 "Labels":{"l":"1"},"ExposedPorts":{"5/tcp":{}},"Volumes":{"/v":{}},"Shell":["/bin/ash","-c"]}"#,
         )
         .expect("a configuration");
-        merged(&config, &serde_json::from_str(overrides).expect("a value")).expect("merged")
+        merge_image_config(&config, &serde_json::from_str(overrides).expect("a value")).expect("merged")
     }
 
     #[test]
@@ -158,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_entrypoint_clears_the_containers() {
+    fn empty_entrypoint_clears_inherited_entrypoint() {
         let config = merge_with(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
         assert!(config.entrypoint.is_none_or(|args| args.0.is_empty()));
         assert_eq!(config.cmd.expect("a value").0, ["echo"]);

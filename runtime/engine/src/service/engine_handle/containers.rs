@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::EngineHandle;
-use crate::host::actions::{NO_IO_WEIGHT, NO_KERNEL_MEMORY};
+use crate::host::actions::{IO_WEIGHT_UNSUPPORTED_WARNING, KERNEL_MEMORY_DEPRECATED_WARNING};
 use crate::host::attached::Attached;
 use crate::host::directories::Paths;
 use crate::host::logs::{self, LogOptions};
@@ -21,7 +21,7 @@ use crate::model::build::STEP_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
-use crate::model::inputs::{Change, ContainerSnapshot, CreateSpec, Created, Identity};
+use crate::model::inputs::{AssignedIds, ContainerSnapshot, CreateSpec, Created, LifecycleOperation};
 use crate::model::lifecycle::Outcome;
 use crate::model::processes::PsFormat;
 
@@ -65,20 +65,20 @@ impl Containers<'_> {
     /// # Errors
     /// If the image is missing or the request is invalid.
     pub async fn create(self, name: Option<String>, request: CreateRequest) -> Result<Created, Failure> {
-        self.create_as(Identity::default(), name, request).await
+        self.create_with_id(AssignedIds::default(), name, request).await
     }
 
     /// Like `create`, with a preassigned ID.
     ///
     /// # Errors
     /// As `create`, or if the ID is taken.
-    pub async fn create_as(
+    pub async fn create_with_id(
         self,
-        identity: Identity,
+        identity: AssignedIds,
         name: Option<String>,
         request: CreateRequest,
     ) -> Result<Created, Failure> {
-        check_sources(&request).await?;
+        check_bind_sources(&request).await?;
         // A link may be to a service that runs elsewhere.
         if has_links(&request) {
             self.0.actions.shared.service_links.wait_until_loaded().await;
@@ -102,7 +102,7 @@ impl Containers<'_> {
             let container = self.find(&created.id).await?.container;
             match self.0.actions.create_working_dir(container).await {
                 Err(refusal @ Failure::Launch(_)) => {
-                    let removal = Change::Remove {
+                    let removal = LifecycleOperation::Remove {
                         force: false,
                         volumes: true,
                     };
@@ -126,15 +126,15 @@ impl Containers<'_> {
         if self.find(reference).await?.container.run.paused {
             return Err(Failure::StartPaused);
         }
-        self.change(reference, Change::Start).await
+        self.change(reference, LifecycleOperation::Start).await
     }
 
     /// Applies a lifecycle operation; returns false if the container was already in that state.
     ///
     /// # Errors
     /// If the container's state does not allow the operation.
-    pub async fn change(self, reference: &str, change: Change) -> Result<bool, Failure> {
-        Ok(self.0.handle.change(reference, change).await? != Outcome::NotModified)
+    pub async fn change(self, reference: &str, change: LifecycleOperation) -> Result<bool, Failure> {
+        Ok(self.0.handle.apply_lifecycle_operation(reference, change).await? != Outcome::NotModified)
     }
 
     /// Sends a signal. For `SIGKILL`, also waits for the exit.
@@ -151,7 +151,7 @@ impl Containers<'_> {
         };
         let mut run = self.find(reference).await.map_err(as_kill_error)?.run;
         let exits = run.borrow_and_update().exits;
-        self.change(reference, Change::Kill { signal })
+        self.change(reference, LifecycleOperation::Kill { signal })
             .await
             .map_err(as_kill_error)?;
         if signal == SIGKILL {
@@ -181,7 +181,10 @@ impl Containers<'_> {
         }
         let kernel = changes.kernel_memory != 0;
         self.0.handle.update(reference, changes).await?;
-        let warnings = [(kernel, NO_KERNEL_MEMORY), (is_weight_unsupported, NO_IO_WEIGHT)];
+        let warnings = [
+            (kernel, KERNEL_MEMORY_DEPRECATED_WARNING),
+            (is_weight_unsupported, IO_WEIGHT_UNSUPPORTED_WARNING),
+        ];
         let due = warnings.into_iter().filter(|(due, _)| *due);
         Ok(due.map(|(_, text)| text).collect())
     }
@@ -208,11 +211,11 @@ impl Containers<'_> {
         for container in candidates {
             let size = self.0.actions.writable_layer_size(&container.id).await?;
             let gate = self.0.actions.shared.gate.as_ref();
-            if gate.is_some_and(|gate| gate.is_needed(&container.id)) {
+            if gate.is_some_and(|gate| gate.is_protected_from_prune(&container.id)) {
                 continue;
             }
             // Skip containers that were started or removed in the meantime.
-            let removal = Change::Remove {
+            let removal = LifecycleOperation::Remove {
                 force: false,
                 volumes: false,
             };
@@ -241,7 +244,7 @@ impl Containers<'_> {
 
     /// The container's effective AppArmor profile.
     #[must_use]
-    pub fn profile(self, container: &Container) -> String {
+    pub fn apparmor_profile(self, container: &Container) -> String {
         let facts = self.0.actions.shared.current_host_info();
         berth_plan::reported_profile(&container.spec, &facts).to_owned()
     }
@@ -299,7 +302,7 @@ impl Containers<'_> {
             return Err(Failure::ContainerNotRunning { id });
         }
         let found = self.0.actions.processes(&container).await?;
-        let host = proc::host(self.0.host_info().memory_total, clock::now()).await;
+        let host = proc::read_host_info(self.0.host_info().memory_total, clock::now()).await;
         let rows = found.iter().map(|process| view.row(process, &host)).collect();
         self.emit(&container, "top", BTreeMap::new());
         Ok(ProcessTable {
@@ -312,7 +315,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the container has exited.
-    pub async fn sample(self, container: &Arc<Container>) -> Result<Sample, Failure> {
+    pub async fn sample_stats(self, container: &Arc<Container>) -> Result<Sample, Failure> {
         self.0.actions.sample(container).await
     }
 
@@ -326,7 +329,7 @@ impl Containers<'_> {
 
     /// Emits a container event with the container's attributes plus `more`.
     pub(super) fn emit(self, container: &Container, action: &str, more: BTreeMap<String, String>) {
-        let mut attributes = container.attributes();
+        let mut attributes = container.event_attributes();
         attributes.extend(more);
         self.0.events.publish("container", action, &container.id, attributes);
     }
@@ -339,7 +342,7 @@ fn has_links(request: &CreateRequest) -> bool {
 }
 
 /// Checks that `--mount` bind sources exist; `-v` sources are created on demand.
-async fn check_sources(request: &CreateRequest) -> Result<(), Failure> {
+async fn check_bind_sources(request: &CreateRequest) -> Result<(), Failure> {
     let mounts = request.host_config.mounts.iter().flatten();
     let sources = mounts.filter(|mount| {
         let creates = mount

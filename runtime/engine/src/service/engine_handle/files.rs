@@ -11,7 +11,7 @@ use berth_images::{DiffEntry, ExtractOptions};
 use berth_wire::docker::PathStat;
 
 use super::{Containers, EngineHandle};
-use crate::host::archive::HeldContainer;
+use crate::host::archive::LockedContainer;
 use crate::host::transfers::{StallPolicy, TransferSlots};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
@@ -23,7 +23,7 @@ const EXIT_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct Files {
     engine: EngineHandle,
-    held: Arc<HeldContainer>,
+    held: Arc<LockedContainer>,
 }
 
 /// A container's rootfs, opened for export.
@@ -44,7 +44,7 @@ impl Containers<'_> {
         Ok(Files { engine, held })
     }
 
-    async fn lock_for_file_access(self, reference: &str) -> Result<HeldContainer, Failure> {
+    async fn lock_for_file_access(self, reference: &str) -> Result<LockedContainer, Failure> {
         let (handle, actions) = (&self.0.handle, &self.0.actions);
         let id = handle.find(reference).await?.container.id.clone();
         let view = Arc::new(actions.shared.views.lock_shared(&id).await);
@@ -68,7 +68,7 @@ impl Containers<'_> {
                 }
             }
         }
-        Ok(HeldContainer {
+        Ok(LockedContainer {
             container: found.container,
             root,
             view,
@@ -105,7 +105,7 @@ impl Files {
     ///
     /// # Errors
     /// If the path does not exist or the write fails.
-    pub fn pack(&self, path: &str, writer: &mut dyn Write) -> Result<(), Failure> {
+    pub fn write_tar(&self, path: &str, writer: &mut dyn Write) -> Result<(), Failure> {
         self.engine.actions.resolve_path(&self.held, path)?.pack(writer)
     }
 
@@ -116,7 +116,11 @@ impl Files {
     /// If the path is not a writable directory or the archive is invalid.
     pub fn extract(&self, path: &str, archive: impl Read + Send, keep_files: bool, chown: bool) -> Result<(), Failure> {
         let actions = &self.engine.actions;
-        let owner = if chown { actions.account_of(&self.held)? } else { None };
+        let owner = if chown {
+            actions.container_uid_gid(&self.held)?
+        } else {
+            None
+        };
         let options = ExtractOptions {
             keep_files,
             owner,
@@ -134,7 +138,7 @@ impl Files {
         let create = move || {
             let actions = &files.engine.actions;
             let root = actions.root_of(&files.held)?;
-            let ids = actions.ids_of(files.container());
+            let ids = actions.id_mapping_of(files.container());
             let owner = ids.map_or((0, 0), |ids| (ids.first_user, ids.first_group));
             for path in paths {
                 let path = Path::new("/").join(path);

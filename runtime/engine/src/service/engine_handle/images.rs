@@ -182,7 +182,7 @@ impl Images<'_> {
     /// If a container uses the image, or it has several tags.
     pub async fn remove(self, reference: &str, options: RemoveImageOptions) -> Result<Vec<RemovedImageItem>, Failure> {
         let guard = self.0.removal_lock.write().await;
-        let used = users(&self.0.handle.list().await?);
+        let used = containers_by_image(&self.0.handle.list().await?);
         let id = self.find(reference).await?.id;
         let name = reference.to_owned();
         let removed = self
@@ -192,7 +192,7 @@ impl Images<'_> {
             .await;
         drop(guard);
         let removed = removed?;
-        self.sweep().await?;
+        self.empty_trash().await?;
         for removed in &removed {
             self.emit_removed(&id, removed);
         }
@@ -232,7 +232,7 @@ impl Images<'_> {
         guard: RwLockWriteGuard<'_, ()>,
         mut candidates: Vec<Image>,
     ) -> Result<(Vec<RemovedImageItem>, u64), Failure> {
-        let used = users(&self.0.handle.list().await?);
+        let used = containers_by_image(&self.0.handle.list().await?);
         candidates.retain(|image| !used.contains_key(&image.id));
         let (removed, reclaimed) = self
             .0
@@ -244,7 +244,7 @@ impl Images<'_> {
             })
             .await?;
         drop(guard);
-        self.sweep().await?;
+        self.empty_trash().await?;
         for (id, removed) in &removed {
             self.emit_removed(id, removed);
         }
@@ -264,7 +264,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If there is no such image, or reading or writing fails.
-    pub async fn write_files(self, reference: &str, mut writer: impl Write + Send + 'static) -> Result<(), Failure> {
+    pub async fn export_rootfs(self, reference: &str, mut writer: impl Write + Send + 'static) -> Result<(), Failure> {
         let id = self.find(reference).await?.id;
         let opened = self
             .0
@@ -274,7 +274,7 @@ impl Images<'_> {
         let actions = self.0.actions.clone();
         let writing = self.0.actions.blocking(move || {
             let root = actions.mount_build_rootfs(&draft, workspace.path())?;
-            if let Some(directory) = root.directory(Path::new("/"))? {
+            if let Some(directory) = root.open_directory(Path::new("/"))? {
                 let mode = PackMode::OneFileSystem;
                 berth_images::pack_directory(directory, b"", mode, &[], None, &mut writer)?;
             }
@@ -295,7 +295,7 @@ impl Images<'_> {
     }
 
     /// Deletes the files of removed images. Called without the lock, so that it blocks no requests.
-    async fn sweep(self) -> Result<(), Failure> {
+    async fn empty_trash(self) -> Result<(), Failure> {
         let swept = self.0.actions.with_images(|images| {
             images.empty_trash();
             Ok(())
@@ -368,7 +368,7 @@ fn remove_all(
 }
 
 /// Maps each image in use to one of its containers, preferring a running one.
-fn users(containers: &[Arc<Container>]) -> BTreeMap<String, ImageUser> {
+fn containers_by_image(containers: &[Arc<Container>]) -> BTreeMap<String, ImageUser> {
     let mut users = BTreeMap::new();
     for container in containers {
         let running = container.run.status.counts_as_running();

@@ -78,7 +78,7 @@ impl Default for LayerJobs {
 
 impl LayerJobs {
     /// Joins a layer's download, starting it if necessary.
-    pub(super) fn join(
+    pub(super) fn get_or_start(
         self: &Arc<Self>,
         actions: &Actions,
         repository: &Arc<Repository>,
@@ -93,7 +93,7 @@ impl LayerJobs {
             return job;
         }
         let (stage, receiver) = watch::channel(LayerStage::Waiting);
-        let work = LayerWork {
+        let work = LayerDownloadTask {
             actions: actions.clone(),
             repository: Arc::clone(repository),
             layer: layer.clone(),
@@ -115,7 +115,7 @@ impl LayerJobs {
 }
 
 /// The task that downloads and unpacks one layer.
-struct LayerWork {
+struct LayerDownloadTask {
     actions: Actions,
     repository: Arc<Repository>,
     layer: IncomingLayer,
@@ -124,15 +124,15 @@ struct LayerWork {
     stage: Arc<watch::Sender<LayerStage>>,
 }
 
-impl LayerWork {
+impl LayerDownloadTask {
     async fn run(&self) -> Result<(), Failure> {
         let mut resumed = false;
-        let result = self.attempt(&mut resumed).await;
+        let result = self.try_download_and_unpack(&mut resumed).await;
         if !self.discard_if_corrupt(&result).await? || !resumed {
             return result;
         }
         // The resumed partial download was corrupt, so start over.
-        let result = self.attempt(&mut resumed).await;
+        let result = self.try_download_and_unpack(&mut resumed).await;
         self.discard_if_corrupt(&result).await?;
         result
     }
@@ -155,7 +155,7 @@ impl LayerWork {
     }
 
     /// One download attempt. Sets `resumed` if a partial file existed.
-    async fn attempt(&self, resumed: &mut bool) -> Result<(), Failure> {
+    async fn try_download_and_unpack(&self, resumed: &mut bool) -> Result<(), Failure> {
         let permit = self.jobs.downloads.acquire().await.map_err(|_| Failure::Stopping)?;
         let (digest, size) = (self.archive.digest.clone(), self.archive.size);
         let opened = self.actions.with_images(move |images| {

@@ -35,14 +35,14 @@ impl Networks<'_> {
     /// # Errors
     /// If the name or subnet is taken, or the request is invalid.
     pub async fn create(self, request: NetworkCreate) -> Result<String, Failure> {
-        self.create_as(None, request).await
+        self.create_with_id(None, request).await
     }
 
     /// Like `create`, with the network's ID from another host (64 hexadecimal digits).
     ///
     /// # Errors
     /// As `create`, or if the ID is taken.
-    pub async fn create_as(self, id: Option<String>, request: NetworkCreate) -> Result<String, Failure> {
+    pub async fn create_with_id(self, id: Option<String>, request: NetworkCreate) -> Result<String, Failure> {
         let shared = Arc::clone(&self.0.actions.shared);
         let taken = self
             .0

@@ -101,7 +101,7 @@ impl Images<'_> {
         events: &EventSender,
     ) -> Result<(), Failure> {
         // Try HEAD first, since registries rate-limit only manifest GETs. Fall back to GET if it gives no digest.
-        let described = match repository.describe(name.version()).await {
+        let described = match repository.head_manifest(name.version()).await {
             Err(error @ RegistryError::Unreachable { .. }) => return Err(pull_error(name, &error)),
             described => described.ok().flatten(),
         };
@@ -187,10 +187,10 @@ impl Images<'_> {
         is_new: bool,
         events: &EventSender,
     ) -> Result<(), Failure> {
-        self.emit("pull", id, &name.familiar());
+        self.emit("pull", id, &name.familiar_string());
         send_progress(events, PullEvent::Digest(by_digest.version().to_owned())).await?;
         let done = PullEvent::Done {
-            name: name.familiar(),
+            name: name.familiar_string(),
             is_new,
         };
         send_progress(events, done).await
@@ -247,16 +247,18 @@ impl Images<'_> {
         // Start the largest layer first, since it takes longest.
         missing.sort_by_key(|(_, archive)| std::cmp::Reverse(archive.size));
         for (layer, archive) in &missing {
-            let job = self.0.layers.join(&self.0.actions, repository, layer, archive);
+            let job = self.0.layers.get_or_start(&self.0.actions, repository, layer, archive);
             jobs.push((archive.digest.clone(), job));
         }
-        let followed = jobs.iter().map(|(digest, job)| follow(digest, job, events));
+        let followed = jobs
+            .iter()
+            .map(|(digest, job)| forward_layer_progress(digest, job, events));
         try_join_all(followed).await.map(drop)
     }
 }
 
 /// Forwards a layer's progress until it is complete.
-async fn follow(digest: &str, job: &LayerJob, events: &EventSender) -> Result<(), Failure> {
+async fn forward_layer_progress(digest: &str, job: &LayerJob, events: &EventSender) -> Result<(), Failure> {
     let mut stage = job.stage();
     loop {
         let now = stage.borrow_and_update().clone();
@@ -300,7 +302,7 @@ pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
         RegistryErrorKind::NotFound if error.to_string().starts_with("name unknown") => {
             format!("repository {} not found: {error}", name.familiar_name())
         }
-        RegistryErrorKind::NotFound => format!("manifest for {} not found: {error}", name.familiar()),
+        RegistryErrorKind::NotFound => format!("manifest for {} not found: {error}", name.familiar_string()),
         RegistryErrorKind::Denied => format!(
             "pull access denied for {}, repository does not exist or may require 'docker login': {error}",
             name.familiar_name()

@@ -93,7 +93,7 @@ impl Images<'_> {
             let repository_name = name.to_string();
             self.0
                 .actions
-                .with_images(move |images| images.tags_in(&repository_name))
+                .with_images(move |images| images.tags_in_repository(&repository_name))
                 .await
         } else {
             self.find(&name.to_string()).await.map(|_| vec![name.clone()])
@@ -123,7 +123,7 @@ impl Images<'_> {
         }
         let mut sending = Vec::new();
         for layer in outgoing.layers.clone() {
-            sending.push(send(repository, layer, &from, events));
+            sending.push(upload_layer(repository, layer, &from, events));
         }
         stream::iter(sending)
             .buffer_unordered(MAX_CONCURRENT_UPLOADS)
@@ -140,7 +140,7 @@ impl Images<'_> {
             manifest: outgoing.descriptor.clone(),
         };
         self.record_push(outgoing, name).await?;
-        self.emit("push", &image.id, &name.familiar());
+        self.emit("push", &image.id, &name.familiar_string());
         send_progress(events, done).await
     }
 
@@ -202,7 +202,7 @@ fn other_repositories(image: &Image, name: &Reference) -> Vec<String> {
     found
 }
 
-async fn send(
+async fn upload_layer(
     repository: &Repository,
     layer: OutgoingLayer,
     from: &[String],
@@ -210,13 +210,13 @@ async fn send(
 ) -> Result<(), Failure> {
     let OutgoingLayer { archive: blob, path } = layer;
     let uploaded = repository
-        .upload(&blob, from, || chunks(path.clone(), &blob, events))
+        .upload(&blob, from, || stream_blob(path.clone(), &blob, events))
         .await;
     send_progress(events, PushEvent::Pushed(blob.digest.clone(), uploaded?)).await
 }
 
 /// Streams a blob in chunks, reporting progress.
-fn chunks(
+fn stream_blob(
     path: PathBuf,
     blob: &Descriptor,
     events: &EventSender,

@@ -34,8 +34,8 @@ impl Volumes<'_> {
 
     /// A volume's data directory.
     #[must_use]
-    pub fn data(self, name: &str) -> PathBuf {
-        self.0.actions.shared.volumes.data(name)
+    pub fn data_dir(self, name: &str) -> PathBuf {
+        self.0.actions.shared.volumes.data_dir(name)
     }
 
     /// Creates a volume unless it exists. An empty name creates an anonymous volume.
@@ -56,7 +56,7 @@ impl Volumes<'_> {
             berth_plan::volume_name(name)?
         };
         let (volume, new) = self
-            .blocking(move |volumes| volumes.ensure(&name, (&labels, &options), anonymous))
+            .run_blocking(move |volumes| volumes.ensure(&name, (&labels, &options), anonymous))
             .await?;
         if new {
             self.emit("create", &volume.name);
@@ -71,18 +71,18 @@ impl Volumes<'_> {
     pub async fn remove(self, name: &str) -> Result<(), Failure> {
         // Block the creation of containers that might use the volume.
         let guard = self.0.removal_lock.write().await;
-        if let Some(users) = self.used().await?.remove(name) {
+        if let Some(users) = self.containers_by_volume().await?.remove(name) {
             return Err(Failure::VolumeInUse {
                 name: name.to_owned(),
                 users: users.into_iter().collect(),
             });
         }
         let owned_name = name.to_owned();
-        let removed = self.blocking(move |volumes| volumes.remove(&owned_name)).await;
+        let removed = self.run_blocking(move |volumes| volumes.remove(&owned_name)).await;
         drop(guard);
         let removed = removed?;
         self.emit("destroy", name);
-        self.blocking(move |_| Ok(removed.erase())).await?;
+        self.run_blocking(move |_| Ok(removed.erase())).await?;
         Ok(())
     }
 
@@ -93,11 +93,11 @@ impl Volumes<'_> {
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
         // Only rename under the lock; the files are deleted after it is released.
         let guard = self.0.removal_lock.write().await;
-        let used = self.used().await?;
+        let used = self.containers_by_volume().await?;
         let mut candidates = self.list();
         candidates.retain(|volume| !used.contains_key(&volume.name) && should_prune(volume));
         let removed = self
-            .blocking(move |volumes| Ok(volumes.remove_all(&candidates)))
+            .run_blocking(move |volumes| Ok(volumes.remove_all(&candidates)))
             .await?;
         drop(guard);
         let names: Vec<String> = removed.iter().map(|removed| removed.name().to_owned()).collect();
@@ -105,7 +105,7 @@ impl Volumes<'_> {
             self.emit("destroy", name);
         }
         let reclaimed = self
-            .blocking(move |_| Ok(removed.into_iter().map(RemovedVolume::erase).sum()))
+            .run_blocking(move |_| Ok(removed.into_iter().map(RemovedVolume::erase).sum()))
             .await?;
         self.0.emit_pruned("volume", reclaimed);
         Ok((names, reclaimed))
@@ -115,7 +115,7 @@ impl Volumes<'_> {
     ///
     /// # Errors
     /// If the engine is shutting down.
-    pub async fn used(self) -> Result<BTreeMap<String, BTreeSet<String>>, Failure> {
+    pub async fn containers_by_volume(self) -> Result<BTreeMap<String, BTreeSet<String>>, Failure> {
         let mut used: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for container in self.0.handle.list().await? {
             for (name, _) in container.volumes() {
@@ -131,7 +131,7 @@ impl Volumes<'_> {
     /// # Errors
     /// If the engine is shutting down.
     pub async fn sizes(self) -> Result<Vec<(Volume, u64)>, Failure> {
-        self.blocking(|volumes| {
+        self.run_blocking(|volumes| {
             let sized = |volume: Volume| {
                 let size = volumes.size(&volume.name);
                 (volume, size)
@@ -141,7 +141,7 @@ impl Volumes<'_> {
         .await
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce(&volumes::Volumes) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {

@@ -44,7 +44,7 @@ impl ExitWaiter {
     }
 
     /// Returns the exit code once the condition holds; `None` if the engine stops first.
-    pub async fn finished(mut self) -> Option<i64> {
+    pub async fn wait_for_exit_code(mut self) -> Option<i64> {
         loop {
             let state = self.run.borrow_and_update().clone();
             let over = match self.condition {
@@ -79,7 +79,7 @@ mod tests {
     #[tokio::test]
     async fn each_condition_returns_the_exit_code() {
         let (sender, run) = watch::channel(RunState::default());
-        let waiting = |condition| ExitWaiter::new(condition, run.clone()).finished();
+        let waiting = |condition| ExitWaiter::new(condition, run.clone()).wait_for_exit_code();
         assert_eq!(waiting(Condition::NotRunning).await, Some(0));
         let next = tokio::spawn(waiting(Condition::NextExit));
         let removed = tokio::spawn(waiting(Condition::Removed));
@@ -106,6 +106,9 @@ mod tests {
             ..RunState::default()
         });
         drop(sender);
-        assert_eq!(ExitWaiter::new(Condition::NotRunning, run).finished().await, None);
+        assert_eq!(
+            ExitWaiter::new(Condition::NotRunning, run).wait_for_exit_code().await,
+            None
+        );
     }
 }

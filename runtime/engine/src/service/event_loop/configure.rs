@@ -18,13 +18,13 @@ impl EventLoop {
         request: &CreateRequest,
         sets_networks: bool,
     ) -> Result<(), Failure> {
-        let id = self.id_of(reference)?;
+        let id = self.resolve_container_id(reference)?;
         let entry = &self.containers[&id];
         if entry.lifecycle.phase() != Phase::Idle {
             return Ok(());
         }
         let old = std::sync::Arc::clone(&entry.container);
-        let mut given = self.references(request)?;
+        let mut given = self.resolve_container_references(request)?;
         // The container may reuse its own SELinux level.
         let own = old.spec.labels.as_ref();
         if let Some(level) = own.and_then(|labels| berth_plan::level_of(&labels.mount)) {
@@ -35,7 +35,7 @@ impl EventLoop {
         let mut resolved = self.actions.resolve(request, &image, &id, &old.name, &given)?;
         self.pin_modes_to_ids(&given, &mut resolved.host_config);
         let (attachments, links) = if sets_networks {
-            self.connections(request)?
+            self.resolve_networks_and_links(request)?
         } else {
             (old.attachments.clone(), old.links.clone())
         };

@@ -9,7 +9,7 @@ use crate::model::checks::LabelChecks;
 use crate::model::container::{Container, Run};
 use crate::model::error::Failure;
 use crate::model::inputs::{ContainerSnapshot, CreateSpec, Created};
-use crate::model::names::{LookupError, id_from, is_valid};
+use crate::model::names::{LookupError, id_from_random_bytes, is_valid};
 use crate::model::networks::normalize_pseudo_networks;
 use crate::model::{clock, drain};
 
@@ -20,7 +20,7 @@ impl EventLoop {
         }
         let random = random_bytes();
         let may_be_reused = spec.id.is_some();
-        let id = spec.id.take().unwrap_or_else(|| id_from(&random));
+        let id = spec.id.take().unwrap_or_else(|| id_from_random_bytes(&random));
         if let Some(entry) = self.containers.get(&id) {
             return Err(Failure::NameTaken {
                 name: entry.container.name.clone(),
@@ -34,12 +34,12 @@ impl EventLoop {
                 .generate(u64::from_le_bytes(random[..8].try_into().unwrap_or_default())),
         };
         normalize_pseudo_networks(&mut spec.request);
-        let given = self.references(&spec.request)?;
+        let given = self.resolve_container_references(&spec.request)?;
         let mut resolved = self.actions.resolve(&spec.request, &spec.image, &id, &name, &given)?;
         self.pin_modes_to_ids(&given, &mut resolved.host_config);
         drain::drain_time(&resolved.config.labels)?;
         LabelChecks::from_labels(&resolved.config.labels, None)?;
-        let (attachments, links) = self.connections(&spec.request)?;
+        let (attachments, links) = self.resolve_networks_and_links(&spec.request)?;
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_volumes(&mut resolved.spec)?;
         let container = Container {
@@ -62,12 +62,12 @@ impl EventLoop {
             tracing::warn!(container = name, "{warning}");
         }
         if may_be_reused {
-            self.free_id(&id)?;
+            self.clear_stale_directory(&id)?;
         }
         self.records.try_save(&container)?;
         // Create volumes after the record, or a crash would leak the anonymous ones.
         if let Err(failure) = self.create_volumes(&container.spec) {
-            self.drop_anonymous(&container);
+            self.remove_anonymous_volumes(&container);
             let saved = self.records.remove(&id);
             self.log_unsaved(&id, saved);
             return Err(failure);
@@ -75,7 +75,7 @@ impl EventLoop {
         self.names.reserve(&name, &id);
         self.emit(&container, "create", []);
         self.containers.insert(id.clone(), self.new_entry(container));
-        self.send_log(&id);
+        self.start_log_forwarding(&id);
         Ok(Created {
             id,
             warnings: resolved.warnings,
@@ -84,7 +84,7 @@ impl EventLoop {
 
     /// A container that is moved away and back keeps its ID. Rename its old directory, which the next engine
     /// would mistake for an unfinished removal.
-    fn free_id(&self, id: &str) -> Result<(), Failure> {
+    fn clear_stale_directory(&self, id: &str) -> Result<(), Failure> {
         let renamed = self.actions.shared.directories.free_id(id)?;
         if let Some(name) = renamed {
             self.actions.erase(&name, false);
@@ -95,7 +95,7 @@ impl EventLoop {
     /// Timers of an earlier container with the same ID may be pending, so use fresh generation numbers.
     fn new_entry(&self, container: Container) -> Entry {
         let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
-        entry.lifecycle.number_from(first);
+        entry.lifecycle.set_initial_generation(first);
         entry.probe_generation = first;
         entry
     }
@@ -106,7 +106,7 @@ impl EventLoop {
         if !is_valid(name) {
             return Err(Failure::BadName(name.to_owned()));
         }
-        match self.names.holder(name) {
+        match self.names.id_by_name(name) {
             Some(holder) => Err(Failure::NameTaken {
                 name: name.to_owned(),
                 holder: holder.to_owned(),
@@ -116,7 +116,7 @@ impl EventLoop {
     }
 
     pub(super) fn rename(&mut self, reference: &str, name: &str) -> Result<(), Failure> {
-        let id = self.id_of(reference)?;
+        let id = self.resolve_container_id(reference)?;
         let old = self.containers[&id].container.name.clone();
         if name.strip_prefix('/').unwrap_or(name) == old {
             return Err(Failure::SameName);
@@ -141,7 +141,7 @@ impl EventLoop {
     }
 
     pub(super) fn find(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
-        let entry = &self.containers[&self.id_of(reference)?];
+        let entry = &self.containers[&self.resolve_container_id(reference)?];
         Ok(ContainerSnapshot {
             container: Arc::clone(&entry.container),
             run: entry.run.subscribe(),
@@ -149,7 +149,7 @@ impl EventLoop {
         })
     }
 
-    pub(super) fn id_of(&self, reference: &str) -> Result<String, Failure> {
+    pub(super) fn resolve_container_id(&self, reference: &str) -> Result<String, Failure> {
         self.names
             .find(reference, self.containers.keys())
             .map(ToOwned::to_owned)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use super::{Entries, EventLoop};
+use super::{ContainerTable, EventLoop};
 use crate::host::dns::{ContainerEndpoints, DnsView, Entry, NameTable};
 use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
 use crate::model::lifecycle::Phase;
@@ -34,15 +34,15 @@ struct PublishedNames {
 
 /// The inputs from which DNS entries are built.
 #[derive(Debug, Clone, Copy)]
-struct Sources<'a> {
-    containers: &'a Entries,
+struct DnsSources<'a> {
+    containers: &'a ContainerTable,
     networks: &'a Networks,
     names: &'a Names,
 }
 
 /// Pending changes to the name table.
 #[derive(Debug, Default)]
-struct Changes {
+struct DnsTableChanges {
     networks: bool,
     removed: Vec<Entry>,
     added: Vec<Entry>,
@@ -54,8 +54,8 @@ impl EventLoop {
         let shared = &self.actions.shared;
         // Skip the work if no container uses embedded DNS.
         let is_enabled = self.networks.has_user_defined() || shared.resolvers.has_service_names();
-        let dirty = self.containers.take_for_names();
-        let sources = Sources {
+        let dirty = self.containers.take_dirty_for_dns();
+        let sources = DnsSources {
             containers: &self.containers,
             networks: &self.networks,
             names: &self.names,
@@ -65,7 +65,7 @@ impl EventLoop {
             shared.resolvers.update(|table| {
                 if changes.networks {
                     table.host = Some(shared.host.into());
-                    set_subnets(table, self.networks.ready().into_iter().filter(|_| is_enabled));
+                    set_subnets(table, self.networks.ready_networks().into_iter().filter(|_| is_enabled));
                 }
                 changes.removed.iter().for_each(|entry| table.remove(entry));
                 changes.added.iter().for_each(|entry| table.insert(entry));
@@ -77,12 +77,12 @@ impl EventLoop {
 impl DnsState {
     /// Computes the table changes; `dirty` lists the containers that may have changed or been removed since
     /// the last call.
-    fn update(&mut self, sources: Sources<'_>, mut dirty: BTreeSet<String>, is_enabled: bool) -> Changes {
-        let mut changes = Changes {
-            networks: self.is_enabled != is_enabled || self.networks != sources.networks.changes(),
-            ..Changes::default()
+    fn update(&mut self, sources: DnsSources<'_>, mut dirty: BTreeSet<String>, is_enabled: bool) -> DnsTableChanges {
+        let mut changes = DnsTableChanges {
+            networks: self.is_enabled != is_enabled || self.networks != sources.networks.change_count(),
+            ..DnsTableChanges::default()
         };
-        (self.is_enabled, self.networks) = (is_enabled, sources.networks.changes());
+        (self.is_enabled, self.networks) = (is_enabled, sources.networks.change_count());
         dirty.extend(self.linked.iter().cloned());
         if changes.networks {
             dirty.extend(sources.containers.keys().cloned());
@@ -133,7 +133,7 @@ impl PublishedNames {
     }
 }
 
-impl Sources<'_> {
+impl DnsSources<'_> {
     /// Builds a container's name table entry.
     fn dns_names(&self, container: &Container, network_state: &NetworkState) -> Entry {
         let mut view = DnsView::default();
@@ -149,7 +149,7 @@ impl Sources<'_> {
             if network.is_default_bridge() {
                 continue;
             }
-            named.push((network.id.clone(), names(container, &network.id)));
+            named.push((network.id.clone(), names_on_network(container, &network.id)));
             self.add_links(&mut view, container, &network.id);
         }
         Entry {
@@ -163,13 +163,13 @@ impl Sources<'_> {
     fn add_links(&self, view: &mut DnsView, container: &Container, network: &str) {
         let links = container.attachment(network).into_iter();
         for link in links.flat_map(|attachment| &attachment.links) {
-            let id = self.names.holder(&link.target).unwrap_or(&link.target);
+            let id = self.names.id_by_name(&link.target).unwrap_or(&link.target);
             let target = self.containers.get(id);
             let endpoints = target.and_then(|entry| entry.container.run.place.as_ref());
             let addresses = endpoints.into_iter().flat_map(NetworkState::addresses);
             let mut target_ips: BTreeSet<IpAddr> = addresses
                 .filter(|address| address.network == network)
-                .flat_map(Address::all)
+                .flat_map(Address::ip_addresses)
                 .collect();
             // A local container created since takes precedence over the remote service.
             if target_ips.is_empty() {
@@ -209,7 +209,7 @@ fn is_resolvable(entry: &super::Entry) -> bool {
 }
 
 /// A container's DNS names on a user-defined network.
-fn names(container: &Container, network: &str) -> BTreeSet<String> {
+fn names_on_network(container: &Container, network: &str) -> BTreeSet<String> {
     let short = container.id.chars().take(SHORT_ID_LEN).collect();
     let own = [container.name.clone(), short, container.spec.hostname.clone()];
     let aliases = container.attachment(network).into_iter();
@@ -220,12 +220,12 @@ fn names(container: &Container, network: &str) -> BTreeSet<String> {
 fn endpoints_of(container: &Container, state: &NetworkState) -> ContainerEndpoints {
     let addresses = state.addresses().flat_map(|address| {
         let network = &address.network;
-        address.all().map(move |ip| (network.clone(), ip))
+        address.ip_addresses().map(move |ip| (network.clone(), ip))
     });
     let published = state.ports.iter().filter(|port| !port.host_ip.is_loopback());
     ContainerEndpoints {
         container: container.id.clone(),
         addresses: addresses.collect(),
-        published: published.flat_map(PortMapping::each).collect(),
+        published: published.flat_map(PortMapping::port_pairs).collect(),
     }
 }

@@ -12,7 +12,7 @@ use crate::model::network_failure::NetworkFailure;
 impl EventLoop {
     /// The addresses and the links that a container starts with.
     pub(super) fn prepare_network_state(&mut self, container: &Container) -> Result<NetworkState, LaunchFailure> {
-        let linked = self.link_targets().linked(container)?;
+        let linked = self.link_targets().resolve_links(container)?;
         let mut endpoints = Vec::new();
         if self.actions.wants_address(&container.spec) {
             endpoints = self
@@ -32,7 +32,7 @@ impl EventLoop {
     }
 
     /// Persists an endpoint's ports before they are published.
-    pub(super) fn ports_chosen(
+    pub(super) fn persist_published_ports(
         &mut self,
         id: &str,
         endpoint_id: &str,

@@ -8,7 +8,7 @@ use super::Entry;
 
 /// Dereferences to a map keyed by container ID.
 #[derive(Debug, Default)]
-pub(crate) struct Entries {
+pub(crate) struct ContainerTable {
     all: BTreeMap<String, Entry>,
     dirty: DirtyIds,
 }
@@ -30,7 +30,7 @@ impl DirtyIds {
     }
 }
 
-impl From<BTreeMap<String, Entry>> for Entries {
+impl From<BTreeMap<String, Entry>> for ContainerTable {
     fn from(all: BTreeMap<String, Entry>) -> Self {
         let ids = || all.keys().cloned().collect();
         let dirty = DirtyIds {
@@ -41,7 +41,7 @@ impl From<BTreeMap<String, Entry>> for Entries {
     }
 }
 
-impl Deref for Entries {
+impl Deref for ContainerTable {
     type Target = BTreeMap<String, Entry>;
 
     fn deref(&self) -> &Self::Target {
@@ -49,7 +49,7 @@ impl Deref for Entries {
     }
 }
 
-impl Entries {
+impl ContainerTable {
     /// Borrows an entry mutably and marks it dirty.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
         let entry = self.all.get_mut(id)?;
@@ -73,12 +73,12 @@ impl Entries {
     }
 
     /// Takes the IDs that are dirty since the last DNS update.
-    pub(super) fn take_for_names(&mut self) -> BTreeSet<String> {
+    pub(super) fn take_dirty_for_dns(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.names)
     }
 
     /// Takes the IDs that are dirty since the last registration update.
-    pub(super) fn take_for_registrations(&mut self) -> BTreeSet<String> {
+    pub(super) fn take_dirty_for_registrations(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.registrations)
     }
 }

@@ -30,7 +30,7 @@ impl EventLoop {
         if self.closed {
             return Err(Failure::Stopping);
         }
-        let container = self.running_container(&self.id_of(reference)?)?;
+        let container = self.running_container(&self.resolve_container_id(reference)?)?;
         let id = new_id();
         // Validate at create time instead of at start.
         berth_plan::resolve_exec(&config, &ExecStart::default(), &id, &container.spec)?;
@@ -55,7 +55,7 @@ impl EventLoop {
         let container = self.running_container(&found.exec.container_id)?;
         let mut spec = berth_plan::resolve_exec(&found.exec.config, start, id, &container.spec)?;
         container.add_link_variables(&mut spec.env);
-        if !self.execs.begin(id) {
+        if !self.execs.mark_started(id) {
             return Err(Failure::ExecAlreadyStarted {
                 id: id.to_owned(),
                 running: found.state.borrow().running,
@@ -97,14 +97,14 @@ impl EventLoop {
     /// Records an exec's launch result: its PID, or an exit code on failure.
     pub(super) fn exec_launched(&mut self, id: &str, result: Result<i64, i64>) {
         match result {
-            Ok(pid) => self.execs.started(id, pid),
+            Ok(pid) => self.execs.record_pid(id, pid),
             Err(exit_code) => drop(self.execs.record_exit(id, exit_code)),
         }
     }
 
     /// Handles an exit report whose ID is not a container's.
     pub(super) fn exec_exited(&mut self, id: &str, exit_code: i64) {
-        self.actions.forget(id);
+        self.actions.discard_exit_status(id);
         let Some(exec) = self.execs.record_exit(id, exit_code) else {
             return;
         };

@@ -16,7 +16,7 @@ use crate::model::{clock, damping};
 
 impl EventLoop {
     /// Schedules a running container's next probe, if it has a health check.
-    pub(super) fn arm_probe(&mut self, id: &str) {
+    pub(super) fn schedule_probe(&mut self, id: &str) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -25,16 +25,16 @@ impl EventLoop {
             return;
         };
         entry.probe_generation += 1;
-        let delay = check.delay(health, entry.age());
+        let delay = check.next_probe_delay(health, entry.uptime_nanos());
         self.actions.arm_probe(id, entry.probe_generation, delay);
     }
 
     /// Schedules probes for adopted containers.
-    pub(super) fn arm_probes(&mut self) {
+    pub(super) fn schedule_all_probes(&mut self) {
         let runs = |id: &&String| self.containers[*id].lifecycle.phase() == Phase::Running;
         let running: Vec<String> = self.containers.keys().filter(runs).cloned().collect();
         for id in running {
-            self.arm_probe(&id);
+            self.schedule_probe(&id);
         }
     }
 
@@ -57,18 +57,18 @@ impl EventLoop {
         !self.closed && entry.is_some_and(current)
     }
 
-    pub(super) fn probe_due(&mut self, id: &str, number: u64) {
+    pub(super) fn on_probe_due(&mut self, id: &str, number: u64) {
         if !self.is_current_probe(id, number) {
             return;
         }
         if self.containers[id].lifecycle.is_frozen() {
-            return self.arm_probe(id);
+            return self.schedule_probe(id);
         }
         let Some(check) = self.containers[id].container.health_check() else {
             return;
         };
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.probed_at = entry.age();
+            entry.probed_at = entry.uptime_nanos();
         }
         let timeout = check.timeout;
         let due = check.probes.into_iter();
@@ -116,9 +116,9 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn probed(&mut self, id: &str, number: u64, execs: &[String], probed: ProbeResult) {
+    pub(super) fn on_probe_finished(&mut self, id: &str, number: u64, execs: &[String], probed: ProbeResult) {
         for exec in execs {
-            self.execs.forget(exec);
+            self.execs.remove(exec);
         }
         if !self.is_current_probe(id, number) {
             return;
@@ -137,7 +137,7 @@ impl EventLoop {
         });
         if changed {
             if !was_starting {
-                self.damp(id);
+                self.damp_health_flapping(id);
             }
             let saved = self.update(id, |container| container.run.state_since = clock::now());
             self.log_unsaved(id, saved);
@@ -147,17 +147,17 @@ impl EventLoop {
                 self.emit(&container, &format!("health_status: {}", health.status.as_str()), []);
             }
         }
-        self.arm_probe(id);
+        self.schedule_probe(id);
     }
 
     /// Records a health change and starts a hold-down if the container is flapping.
-    fn damp(&mut self, id: &str) {
+    fn damp_health_flapping(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
-        let Some(hold_down) = entry.and_then(|entry| entry.damping.changed(Instant::now())) else {
+        let Some(hold_down) = entry.and_then(|entry| entry.damping.record_change(Instant::now())) else {
             return;
         };
         let until = clock::render_zulu(clock::nanos(SystemTime::now() + hold_down), false);
-        self.suppress_registration(id, damping::reason(&until));
+        self.suppress_registration(id, damping::flapping_health_reason(&until));
         self.actions.arm_damping(id, hold_down);
     }
 
@@ -171,9 +171,9 @@ impl EventLoop {
 
     /// Records an exit followed by a policy restart. A crash-looping container is suppressed until a run
     /// lasts long enough.
-    pub(super) fn damp_exits(&mut self, id: &str) {
+    pub(super) fn damp_crash_loop(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
-        if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.changed(Instant::now())) {
+        if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.record_change(Instant::now())) {
             self.suppress_registration(id, damping::crash_loop_reason(hold_down));
         }
     }
@@ -186,10 +186,12 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn damping_over(&mut self, id: &str) {
+    pub(super) fn on_damping_expired(&mut self, id: &str) {
         let (entry, now) = (self.containers.get(id), Instant::now());
         let is_over = |entry: &super::Entry| {
-            entry.container.run.damped.is_some() && entry.damping.is_over(now) && entry.exit_damping.is_over(now)
+            entry.container.run.damped.is_some()
+                && entry.damping.is_hold_down_over(now)
+                && entry.exit_damping.is_hold_down_over(now)
         };
         if entry.is_some_and(is_over) {
             self.update_in_memory(id, |container| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_plan::{LinkedHost, ServicePort};
 
-use super::{Entries, EventLoop};
+use super::{ContainerTable, EventLoop};
 use crate::host::service_links::ServiceLinks;
 use crate::model::attachments::TargetAlias;
 use crate::model::container::{Container, NetworkState, Status};
@@ -43,7 +43,7 @@ impl Container {
 /// A read-only view of possible link targets: local containers and remote services.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LinkTargets<'a> {
-    containers: &'a Entries,
+    containers: &'a ContainerTable,
     names: &'a Names,
     services: &'a ServiceLinks,
 }
@@ -62,7 +62,7 @@ impl LinkTargets<'_> {
     }
 
     /// Resolves a link to a local container or, failing that, a remote service.
-    pub(super) fn link(
+    pub(super) fn resolve_link(
         &self,
         text: &str,
         services: &mut BTreeMap<String, LinkedService>,
@@ -103,7 +103,7 @@ impl LinkTargets<'_> {
     }
 
     /// Resolves a container's links; linked containers must be running.
-    pub(super) fn linked(&self, container: &Container) -> Result<ResolvedLinks, LaunchFailure> {
+    pub(super) fn resolve_links(&self, container: &Container) -> Result<ResolvedLinks, LaunchFailure> {
         let mut linked = ResolvedLinks::default();
         // On a user-defined network a link is only a DNS alias.
         let named = container.attachments.iter().flat_map(|attachment| &attachment.links);
@@ -119,10 +119,10 @@ impl LinkTargets<'_> {
         for link in &container.links {
             let own = &container.name;
             if let Some(service) = &link.service {
-                linked.hosts.push(links::service_host(link, service));
+                linked.hosts.push(links::service_hosts_entry(link, service));
                 let ports = linked.services.iter().filter(|port| port.address == service.address);
                 let ports: Vec<_> = ports.map(|port| (port.port, port.protocol.to_string())).collect();
-                let variables = links::environment(own, link, &ports, service.address, &[]);
+                let variables = links::link_environment(own, link, &ports, service.address, &[]);
                 linked.variables.extend(variables);
                 continue;
             }
@@ -130,9 +130,9 @@ impl LinkTargets<'_> {
                 continue;
             };
             let target = &entry.container;
-            let address = address_of(target, container, link)?;
-            linked.hosts.push(links::host(link, target, address));
-            let variables = links::environment(own, link, &target.ports(), address, &target.config.env);
+            let address = link_target_address(target, container, link)?;
+            linked.hosts.push(links::container_hosts_entry(link, target, address));
+            let variables = links::link_environment(own, link, &target.ports(), address, &target.config.env);
             linked.variables.extend(variables);
         }
         Ok(linked)
@@ -172,7 +172,7 @@ impl EventLoop {
         for other in linked {
             let container = Arc::clone(&self.containers[&other].container);
             // If another link target is down, leave the hosts file unchanged.
-            let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().linked(&container) else {
+            let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().resolve_links(&container) else {
                 continue;
             };
             let saved = self.update(&other, |container| {
@@ -186,7 +186,7 @@ impl EventLoop {
     }
 
     pub(super) fn unlink(&mut self, parent: &str, alias: &str) -> Result<(), Failure> {
-        let id = self.id_of(parent)?;
+        let id = self.resolve_container_id(parent)?;
         let links = &self.containers[&id].container.links;
         if !links.iter().any(|link| link.alias == alias) {
             return Err(Failure::NoSuchThing(format!(
@@ -206,7 +206,11 @@ impl EventLoop {
 }
 
 /// The address of a linked container, which must be running.
-fn address_of(target: &Container, container: &Container, link: &TargetAlias) -> Result<Ipv4Addr, LaunchFailure> {
+fn link_target_address(
+    target: &Container,
+    container: &Container,
+    link: &TargetAlias,
+) -> Result<Ipv4Addr, LaunchFailure> {
     let conflict = |message: String| LaunchFailure {
         message,
         kind: LaunchFailureKind::Conflict,

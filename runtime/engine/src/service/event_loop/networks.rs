@@ -11,10 +11,12 @@ use crate::model::attachments::{Attachment, TargetAlias};
 use crate::model::clock;
 use crate::model::container::{Address, Container, NetworkState};
 use crate::model::error::Failure;
-use crate::model::inputs::{NetworkCommand, NetworkInput, NetworkRow, NetworkView, Reply};
+use crate::model::inputs::{ConnectedContainer, NetworkCommand, NetworkInput, NetworkView, Reply};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
-use crate::model::networks::{Network, NetworkPhase, NetworkSpec, attachments, find_pseudo_network, resolve_network};
+use crate::model::networks::{
+    Network, NetworkPhase, NetworkSpec, find_pseudo_network, requested_attachments, resolve_network,
+};
 
 const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 
@@ -27,7 +29,7 @@ impl EventLoop {
         match command {
             NetworkCommand::Create { spec, reply } => self.create_network(*spec, SUBNET_TRIES, reply),
             NetworkCommand::List { reply } => {
-                let all = self.networks.ready();
+                let all = self.networks.ready_networks();
                 let all = all.into_iter().map(|network| self.network_view(network));
                 drop(reply.send(Ok(all.collect())));
             }
@@ -56,7 +58,7 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn network_input(&mut self, input: NetworkInput) {
+    pub(super) fn handle_network_result(&mut self, input: NetworkInput) {
         match input {
             NetworkInput::Created {
                 id,
@@ -77,7 +79,7 @@ impl EventLoop {
                 endpoint_id,
                 ports,
                 recorded,
-            } => self.ports_chosen(&id, &endpoint_id, &ports, &recorded),
+            } => self.persist_published_ports(&id, &endpoint_id, &ports, &recorded),
             NetworkInput::Joined {
                 id,
                 address,
@@ -85,7 +87,7 @@ impl EventLoop {
                 reply,
             } => {
                 if result.is_ok() {
-                    self.emit_endpoint_of(&id, &address, "connect");
+                    self.emit_endpoint_event_by_id(&id, &address, "connect");
                 } else {
                     self.roll_back_endpoint(&id, &address);
                 }
@@ -101,7 +103,7 @@ impl EventLoop {
                 if result.is_ok() {
                     self.networks.release(&address);
                 }
-                self.emit_endpoint_of(&id, &address, "disconnect");
+                self.emit_endpoint_event_by_id(&id, &address, "disconnect");
                 self.reply_when_durable(reply, result);
             }
         }
@@ -167,7 +169,7 @@ impl EventLoop {
         }
         let network = match self.networks.find(reference) {
             Ok(network) if network.is_default_bridge() => Err(NetworkFailure::Predefined(network.name.clone())),
-            Ok(network) if !self.rows(&network.id).is_empty() => Err(NetworkFailure::InUse {
+            Ok(network) if !self.connected_containers(&network.id).is_empty() => Err(NetworkFailure::InUse {
                 name: network.name.clone(),
                 id: network.id.clone(),
             }),
@@ -204,17 +206,17 @@ impl EventLoop {
     fn network_view(&self, network: &Network) -> NetworkView {
         NetworkView {
             network: network.clone(),
-            rows: self.rows(&network.id),
+            rows: self.connected_containers(&network.id),
         }
     }
 
     /// The containers with an endpoint on a network.
-    fn rows(&self, id: &str) -> Vec<NetworkRow> {
+    fn connected_containers(&self, id: &str) -> Vec<ConnectedContainer> {
         let containers = self.containers.values().map(|entry| &entry.container);
         let rows = containers.filter_map(|container| {
             let mut addresses = container.run.place.iter().flat_map(NetworkState::addresses);
             let address = addresses.find(|address| address.network == id)?;
-            Some(NetworkRow {
+            Some(ConnectedContainer {
                 container: container.id.clone(),
                 name: container.name.clone(),
                 address: address.clone(),
@@ -224,9 +226,12 @@ impl EventLoop {
     }
 
     /// The networks and links of a create request.
-    pub(super) fn connections(&self, request: &CreateRequest) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
-        let id_of = |container_ref: &str| self.id_of(container_ref).ok();
-        let mut requested = attachments(&self.networks, request, &id_of)?;
+    pub(super) fn resolve_networks_and_links(
+        &self,
+        request: &CreateRequest,
+    ) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
+        let id_of = |container_ref: &str| self.resolve_container_id(container_ref).ok();
+        let mut requested = requested_attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
         let (targets, mut services) = (self.link_targets(), BTreeMap::new());
         // On a user-defined network a link is only a DNS alias.
@@ -245,7 +250,7 @@ impl EventLoop {
             }
             return Ok((requested, Vec::new()));
         }
-        let links: Result<Vec<TargetAlias>, _> = links.map(|text| targets.link(text, &mut services)).collect();
+        let links: Result<Vec<TargetAlias>, _> = links.map(|text| targets.resolve_link(text, &mut services)).collect();
         Ok((requested, links?))
     }
 
@@ -281,7 +286,7 @@ impl EventLoop {
         container_ref: &str,
         settings: &EndpointSettings,
     ) -> Result<Option<(String, Address)>, Failure> {
-        let id = self.id_of(container_ref)?;
+        let id = self.resolve_container_id(container_ref)?;
         if find_pseudo_network(reference).is_some() {
             return Err(NetworkFailure::HostNetwork.into());
         }
@@ -301,8 +306,9 @@ impl EventLoop {
         if container.attachments.len() >= MAX_NETWORKS_PER_CONTAINER {
             return Err(NetworkFailure::Refused("too many networks of one container: the limit is 64").into());
         }
-        let attachment =
-            Attachment::from_settings(&network, settings, &|container_ref| self.id_of(container_ref).ok())?;
+        let attachment = Attachment::from_settings(&network, settings, &|container_ref| {
+            self.resolve_container_id(container_ref).ok()
+        })?;
         let address = match self.containers[&id].lifecycle.phase() {
             Phase::Idle | Phase::Waiting => None,
             Phase::Running => {
@@ -311,7 +317,7 @@ impl EventLoop {
                 let interface = names.find(|name| !used.contains(name.as_str())).unwrap_or_default();
                 let mut address = self.networks.allocate_endpoint(&attachment, &id, interface, new_id())?;
                 if let Some(endpoint) = &mut address.endpoint {
-                    endpoint.routed = !network.internal && !container.is_routed();
+                    endpoint.routed = !network.internal && !container.has_default_route();
                 }
                 Some(address)
             }
@@ -354,7 +360,7 @@ impl EventLoop {
             return Err(NetworkFailure::HostNetwork.into());
         }
         let network = self.networks.find(reference)?.clone();
-        let id = match self.id_of(container_ref) {
+        let id = match self.resolve_container_id(container_ref) {
             Err(_) if force => return Err(NetworkFailure::NoEndpoint(container_ref.to_owned()).into()),
             id => id?,
         };
@@ -388,7 +394,7 @@ impl EventLoop {
 
     /// IDs of the non-internal networks.
     fn routable_networks(&self) -> BTreeSet<String> {
-        let ready = self.networks.ready().into_iter();
+        let ready = self.networks.ready_networks().into_iter();
         let routable = ready.filter(|network| !network.internal);
         routable.map(|network| network.id.clone()).collect()
     }
@@ -409,14 +415,14 @@ impl EventLoop {
         }
     }
 
-    fn emit_endpoint_of(&self, id: &str, address: &Address, action: &str) {
+    fn emit_endpoint_event_by_id(&self, id: &str, address: &Address, action: &str) {
         if let Some(entry) = self.containers.get(id) {
-            self.emit_endpoint(&entry.container, address, action);
+            self.emit_endpoint_event(&entry.container, address, action);
         }
     }
 
     /// Emits a network `connect` or `disconnect` event.
-    pub(super) fn emit_endpoint(&self, container: &Container, address: &Address, action: &str) {
+    pub(super) fn emit_endpoint_event(&self, container: &Container, address: &Address, action: &str) {
         let name = self
             .networks
             .get(&address.network)

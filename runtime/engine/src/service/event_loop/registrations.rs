@@ -16,14 +16,14 @@ const MAX_NETWORK_CHAIN: usize = 16;
 
 /// Publishing state that is not stored in the container entries.
 #[derive(Debug, Default)]
-pub(crate) struct Announced {
+pub(crate) struct RegistrationTracker {
     /// Containers that share another container's network namespace.
     joined: BTreeSet<String>,
     /// A registered container was removed, and that is not yet published.
     has_pending_removal: bool,
 }
 
-impl Announced {
+impl RegistrationTracker {
     /// Records a container's removal.
     pub(super) fn record_removal(&mut self, was_registered: bool) {
         self.has_pending_removal |= was_registered;
@@ -34,7 +34,7 @@ impl EventLoop {
     /// Publishes the current state to the announcer and the resolvers, examining only dirty containers.
     pub(crate) fn publish_registrations(&mut self) {
         self.publish_names();
-        let mut dirty = self.containers.take_for_registrations();
+        let mut dirty = self.containers.take_dirty_for_registrations();
         if dirty.is_empty() {
             return;
         }
@@ -97,7 +97,7 @@ impl EventLoop {
             Some((registration, entry.run.subscribe())).filter(|(discoverable, _)| discoverable.is_found())
         });
         let (actions, confirmed) = (self.actions.clone(), self.confirmed.clone());
-        self.when_written(move |written| match (written, discoverable) {
+        self.run_when_durable(move |written| match (written, discoverable) {
             (Ok(()), Some((registration, run))) => {
                 actions.reply_when_registered(registration, run, confirmed, reply);
             }

@@ -27,7 +27,7 @@ impl EventLoop {
     pub(super) fn reply_when_durable<T: Send + 'static>(&mut self, reply: Reply<T>, result: Result<T, Failure>) {
         // Send errors are ignored: the client may have disconnected.
         match result {
-            Ok(value) => self.when_written(move |written| {
+            Ok(value) => self.run_when_durable(move |written| {
                 drop(reply.send(written.map(|()| value).map_err(Failure::Record)));
             }),
             error => drop(reply.send(error)),
@@ -35,7 +35,7 @@ impl EventLoop {
     }
 
     /// Runs a callback once all writes so far are durable, or the fsync has failed.
-    pub(super) fn when_written(&mut self, then: impl FnOnce(Result<(), Arc<RecordError>>) + Send + 'static) {
+    pub(super) fn run_when_durable(&mut self, then: impl FnOnce(Result<(), Arc<RecordError>>) + Send + 'static) {
         if self.records.needs_sync() {
             self.pending_replies.0.push(Box::new(then));
         } else {

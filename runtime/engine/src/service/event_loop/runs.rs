@@ -8,12 +8,12 @@ use berth_plan::Plan;
 use super::EventLoop;
 use crate::model::container::{Container, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
-use crate::model::inputs::{Launched, ProcessExit, Recorded};
+use crate::model::inputs::{Launched, PersistedLaunch, ProcessExit};
 use crate::model::lifecycle::{self, Phase};
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
-        let network_state = self.check_joined(container);
+        let network_state = self.check_namespace_owners_running(container);
         let network_state = match network_state.and_then(|()| self.prepare_network_state(container)) {
             Ok(network_state) => network_state,
             Err(failure) => return self.launch_failed(&container.id, &failure),
@@ -28,14 +28,20 @@ impl EventLoop {
     }
 
     /// Starts forwarding a container's log, if its log driver requires it.
-    pub(super) fn send_log(&self, id: &str) {
+    pub(super) fn start_log_forwarding(&self, id: &str) {
         let entry = &self.containers[id];
-        self.actions.send_log(&entry.container, entry.run.subscribe());
+        self.actions
+            .start_log_forwarding(&entry.container, entry.run.subscribe());
     }
 
     /// Writes a launch's host changes before they happen, so that they can be undone after a crash; a failed
     /// write aborts the launch. No fsync is awaited, since a power loss leaves nothing to undo.
-    pub(super) fn planned(&mut self, id: &str, plan: Plan, ports: Vec<PortMapping>) -> Result<Recorded, RecordError> {
+    pub(super) fn persist_launch_plan(
+        &mut self,
+        id: &str,
+        plan: Plan,
+        ports: Vec<PortMapping>,
+    ) -> Result<PersistedLaunch, RecordError> {
         self.update_in_memory(id, |container| {
             container.run.plan = Some(plan);
             container.run.launching = true;
@@ -46,7 +52,7 @@ impl EventLoop {
         let container = Arc::clone(&self.containers[id].container);
         self.records.try_save(&container)?;
         // Start the fsync now, in parallel with the launch, so that the reply need not wait for it.
-        self.when_written(|_| ());
+        self.run_when_durable(|_| ());
         let endpoints = container.run.place.iter().flat_map(NetworkState::addresses);
         let endpoints = endpoints.filter(|address| !address.is_default_bridge());
         let networks = endpoints.filter_map(|address| self.networks.get(&address.network).cloned());
@@ -54,7 +60,7 @@ impl EventLoop {
         Ok((container, networks))
     }
 
-    pub(super) fn launched(&mut self, id: &str, launched: Launched) {
+    pub(super) fn on_launched(&mut self, id: &str, launched: Launched) {
         if !self.containers.contains_key(id) {
             return;
         }
@@ -62,7 +68,7 @@ impl EventLoop {
             entry.run_started = Instant::now();
             entry.retained_registration = None;
         }
-        let restart_count = self.restarts(id, |restarts| restarts.count());
+        let restart_count = self.with_restart_state(id, |restarts| restarts.count());
         // No fsync needed: the next engine asks the keeper, and without one treats a launching container as started.
         self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
@@ -73,9 +79,9 @@ impl EventLoop {
         self.publish_registrations();
         self.refresh_links(id);
         self.step(id, lifecycle::Input::Launched);
-        self.arm_probe(id);
+        self.schedule_probe(id);
         if let Some(exit) = self.containers.get_mut(id).and_then(|entry| entry.early_exit.take()) {
-            self.exited(id, exit);
+            self.on_exited(id, exit);
         }
     }
 
@@ -84,8 +90,11 @@ impl EventLoop {
             return;
         };
         entry.failed = Some(failure.kind);
-        entry.lifecycle.restarts().record_failed_start();
-        entry.lifecycle.restarts().set_fenced(self.actions.is_fenced(id));
+        entry.lifecycle.restart_state_mut().record_failed_start();
+        entry
+            .lifecycle
+            .restart_state_mut()
+            .set_fenced(self.actions.is_fenced(id));
         entry.retained_registration = None;
         self.release_addresses(id);
         let saved = self.update(id, |container| {
@@ -108,7 +117,7 @@ impl EventLoop {
         self.step(id, lifecycle::Input::LaunchFailed);
     }
 
-    pub(super) fn exited(&mut self, id: &str, exit: ProcessExit) {
+    pub(super) fn on_exited(&mut self, id: &str, exit: ProcessExit) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -119,20 +128,20 @@ impl EventLoop {
         if entry.lifecycle.phase() != Phase::Running {
             return;
         }
-        let duration = entry.age();
-        entry.lifecycle.restarts().record_exit(exit.code, duration);
+        let duration = entry.uptime_nanos();
+        entry.lifecycle.restart_state_mut().record_exit(exit.code, duration);
         entry
             .lifecycle
-            .restarts()
+            .restart_state_mut()
             .set_fenced(exit.code != 0 && self.actions.is_fenced(id));
         // A stop at engine shutdown is not a manual stop.
-        let manually_stopped = entry.lifecycle.restarts().is_manually_stopped() && !self.closed;
+        let manually_stopped = entry.lifecycle.restart_state_mut().is_manually_stopped() && !self.closed;
         let (will_restart, by_policy) = (
             entry.lifecycle.will_restart(),
-            entry.lifecycle.restarts().should_restart(),
+            entry.lifecycle.restart_state_mut().should_restart(),
         );
         if by_policy && !self.closed {
-            self.damp_exits(id);
+            self.damp_crash_loop(id);
         }
         if will_restart && !self.closed {
             self.retain_registration(id);
@@ -176,7 +185,7 @@ impl EventLoop {
     }
 
     /// A killed container has not exited: fails the waiting requests with the reason.
-    pub(super) fn stuck(&mut self, id: &str, exits: u64, reason: String) {
+    pub(super) fn on_process_stuck(&mut self, id: &str, exits: u64, reason: String) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -203,13 +212,13 @@ impl EventLoop {
         self.publish_registrations();
     }
 
-    pub(super) fn cleaned(&mut self, id: &str) {
+    pub(super) fn on_cleaned_up(&mut self, id: &str) {
         let Some(entry) = self.containers.get(id) else {
             return;
         };
         let container = Arc::clone(&entry.container);
-        self.emit_endpoints(&container, "disconnect");
-        self.emit_volumes(&container, "unmount");
+        self.emit_network_events(&container, "disconnect");
+        self.emit_volume_events(&container, "unmount");
         // The address is released later, on `Disconnected`.
         self.update_without_sync(id, |container| {
             container.run.place = None;
@@ -218,7 +227,7 @@ impl EventLoop {
         self.step(id, lifecycle::Input::Cleaned);
     }
 
-    pub(super) fn hidden(&mut self, id: &str, done: bool) {
+    pub(super) fn on_directory_tombstoned(&mut self, id: &str, done: bool) {
         if !self.containers.contains_key(id) {
             return;
         }
@@ -234,14 +243,14 @@ impl EventLoop {
         // Remove anonymous volumes before the record, or a crash in between would leak them. They are also
         // gone by the time the client gets its reply.
         if container.host_config.auto_remove || entry.drops_volumes {
-            self.drop_anonymous(&container);
+            self.remove_anonymous_volumes(&container);
         }
         let removed = self.records.remove(id);
         self.log_unsaved(id, removed);
         let (actions, removed_id) = (self.actions.clone(), id.to_owned());
-        self.when_written(move |written| actions.erase(&removed_id, written.is_err()));
+        self.run_when_durable(move |written| actions.erase(&removed_id, written.is_err()));
         self.names.release(&container.name);
-        self.execs.forget_container(id);
+        self.execs.remove_for_container(id);
         self.emit(&container, "destroy", []);
         self.step(id, lifecycle::Input::Erased);
         if let Some(entry) = self.containers.remove(id) {

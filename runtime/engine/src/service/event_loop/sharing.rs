@@ -11,7 +11,7 @@ use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 
 impl EventLoop {
     /// Resolves a request's references to other containers.
-    pub(super) fn references(&self, request: &CreateRequest) -> Result<ResolveContext, Failure> {
+    pub(super) fn resolve_container_references(&self, request: &CreateRequest) -> Result<ResolveContext, Failure> {
         let mut given = ResolveContext::default();
         if request.host_config.network_mode == "container:" {
             let message = "Invalid network mode: invalid container format container:<name|id>";
@@ -40,7 +40,7 @@ impl EventLoop {
             let mounts = self.referenced_container(reference)?.spec.mounts.iter();
             given
                 .inherited
-                .extend(mounts.filter_map(|mount| inherited(mount, read_only)));
+                .extend(mounts.filter_map(|mount| inherited_mount(mount, read_only)));
         }
         Ok(given)
     }
@@ -61,7 +61,7 @@ impl EventLoop {
     /// Looks up a referenced container, with a distinct error so that clients do not try to pull an image.
     fn referenced_container(&self, reference: &str) -> Result<&Container, Failure> {
         let id = self
-            .id_of(reference)
+            .resolve_container_id(reference)
             .map_err(|_| Failure::NoSuchReferencedContainer(reference.to_owned()))?;
         Ok(&self.containers[&id].container)
     }
@@ -95,13 +95,13 @@ impl EventLoop {
     }
 
     /// Removes a container's anonymous volumes, unless another container uses them.
-    pub(super) fn drop_anonymous(&self, container: &Container) {
+    pub(super) fn remove_anonymous_volumes(&self, container: &Container) {
         for name in container.anonymous_volumes() {
             let has = |other: &Container| other.id != container.id && other.volumes().any(|(own, _)| own == name);
             if self.containers.values().any(|entry| has(&entry.container)) {
                 continue;
             }
-            match self.actions.shared.volumes.move_aside(&name) {
+            match self.actions.shared.volumes.move_to_trash(&name) {
                 Ok(removed) => {
                     self.actions.erase_volume(removed);
                     let attributes = [("driver".to_owned(), "local".to_owned())].into();
@@ -114,7 +114,7 @@ impl EventLoop {
     }
 
     /// Checks that the containers whose namespaces this one joins are running.
-    pub(super) fn check_joined(&self, container: &Container) -> Result<(), LaunchFailure> {
+    pub(super) fn check_namespace_owners_running(&self, container: &Container) -> Result<(), LaunchFailure> {
         let spec = &container.spec;
         let conflict = |message: String| LaunchFailure {
             message,
@@ -171,7 +171,7 @@ pub(super) fn name_volumes(spec: &mut Spec) -> Result<(), Failure> {
 }
 
 /// A mount as inherited through `--volumes-from`; tmpfs mounts are not inherited.
-fn inherited(mount: &UserMount, read_only: bool) -> Option<UserMount> {
+fn inherited_mount(mount: &UserMount, read_only: bool) -> Option<UserMount> {
     let mut mount = mount.clone();
     mount.flags.read_only |= read_only;
     match &mut mount.source {

@@ -8,46 +8,54 @@ use super::EventLoop;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
-use crate::model::inputs::{Change, Reply};
+use crate::model::inputs::{LifecycleOperation, Reply};
 use crate::model::lifecycle::{self, Effect, Grace, LifecycleEvent, Outcome, Phase, Ticket};
 use crate::model::restart::RestartState;
 
 /// Docker's default stop timeout, in seconds.
-const DEFAULT_GRACE: u64 = 10;
+const DEFAULT_STOP_TIMEOUT_SECS: u64 = 10;
 
 const SIGTERM: i32 = 15;
 const SIGKILL: i32 = 9;
 
 impl EventLoop {
-    pub(super) fn change(&mut self, reference: &str, change: Change, reply: Reply<Outcome>) {
-        let id = match self.id_of(reference) {
+    pub(super) fn handle_lifecycle_request(
+        &mut self,
+        reference: &str,
+        change: LifecycleOperation,
+        reply: Reply<Outcome>,
+    ) {
+        let id = match self.resolve_container_id(reference) {
             Ok(id) => id,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
-        let starts = matches!(change, Change::Start | Change::StartByPolicy | Change::Restart { .. });
+        let starts = matches!(
+            change,
+            LifecycleOperation::Start | LifecycleOperation::StartByPolicy | LifecycleOperation::Restart { .. }
+        );
         if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
         // Policy starts check their networks on each attempt instead.
         if starts
-            && change != Change::StartByPolicy
+            && change != LifecycleOperation::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
             return self.reject_start(&id, failure, reply);
         }
         // Reject early: a failed manual start would stop the retries of a fenced container.
         if starts
-            && change != Change::StartByPolicy
+            && change != LifecycleOperation::StartByPolicy
             && self.containers[&id].container.run.status == Status::Restarting
             && let Err(failure) = self.actions.deadline(&id)
         {
             return self.reject_start(&id, Failure::Launch(failure), reply);
         }
-        if change == Change::StartByPolicy && !self.take_due(&id) {
+        if change == LifecycleOperation::StartByPolicy && !self.take_pending_autostart(&id) {
             return drop(reply.send(Ok(Outcome::NotModified)));
         }
         let entry = &self.containers[&id];
-        if matches!(change, Change::Stop { .. })
+        if matches!(change, LifecycleOperation::Stop { .. })
             && entry.is_due
             && entry.lifecycle.phase() == Phase::Idle
             && !self.closed
@@ -58,29 +66,31 @@ impl EventLoop {
         let ticket = self.last_ticket;
         let spec = &self.containers[&id].container.spec;
         let stop_signal = i32::from(spec.stop_signal);
-        let stop_grace = spec.stop_timeout.map_or(Grace::Seconds(DEFAULT_GRACE), grace_of);
+        let stop_grace = spec
+            .stop_timeout
+            .map_or(Grace::Seconds(DEFAULT_STOP_TIMEOUT_SECS), grace_from_seconds);
         let signal_or = |signal: Option<i32>| signal.unwrap_or(if stop_signal == 0 { SIGTERM } else { stop_signal });
         let input = match change {
-            Change::Start => lifecycle::Input::Start(ticket),
-            Change::StartByPolicy => lifecycle::Input::StartByPolicy(ticket),
-            Change::Stop { signal, grace } => lifecycle::Input::Stop {
+            LifecycleOperation::Start => lifecycle::Input::Start(ticket),
+            LifecycleOperation::StartByPolicy => lifecycle::Input::StartByPolicy(ticket),
+            LifecycleOperation::Stop { signal, grace } => lifecycle::Input::Stop {
                 ticket,
                 signal: signal_or(signal),
                 grace: grace.unwrap_or(stop_grace),
             },
-            Change::Restart { signal, grace } => lifecycle::Input::Restart {
+            LifecycleOperation::Restart { signal, grace } => lifecycle::Input::Restart {
                 ticket,
                 signal: signal_or(signal),
                 grace: grace.unwrap_or(stop_grace),
             },
-            Change::Kill { signal } => lifecycle::Input::Kill { ticket, signal },
-            Change::Pause => lifecycle::Input::Pause(ticket),
-            Change::Unpause => lifecycle::Input::Unpause(ticket),
-            Change::Remove { force, .. } => lifecycle::Input::Remove { ticket, force },
+            LifecycleOperation::Kill { signal } => lifecycle::Input::Kill { ticket, signal },
+            LifecycleOperation::Pause => lifecycle::Input::Pause(ticket),
+            LifecycleOperation::Unpause => lifecycle::Input::Unpause(ticket),
+            LifecycleOperation::Remove { force, .. } => lifecycle::Input::Remove { ticket, force },
         };
         let input = self.with_drain(&id, input);
         self.waiting.insert(ticket, reply);
-        if let Change::Remove { volumes: true, .. } = change {
+        if let LifecycleOperation::Remove { volumes: true, .. } = change {
             self.remove_with_volumes(&id, ticket, input);
         } else {
             self.step(&id, input);
@@ -89,18 +99,19 @@ impl EventLoop {
 
     /// Clears the pending boot start and returns whether it is still wanted, that is, no client has stopped
     /// the container.
-    fn take_due(&mut self, id: &str) -> bool {
+    fn take_pending_autostart(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
-        entry
-            .is_some_and(|entry| std::mem::take(&mut entry.is_due) && !entry.lifecycle.restarts().is_manually_stopped())
+        entry.is_some_and(|entry| {
+            std::mem::take(&mut entry.is_due) && !entry.lifecycle.restart_state_mut().is_manually_stopped()
+        })
     }
 
     /// Cancels a container's pending boot start because a client stopped it.
     fn cancel_start(&mut self, id: &str) {
-        self.restarts(id, RestartState::mark_manually_stopped);
+        self.with_restart_state(id, RestartState::mark_manually_stopped);
         self.cancel_restart(id);
         if let Some(gate) = &self.actions.shared.gate {
-            gate.passed(id);
+            gate.on_start_decided(id);
         }
     }
 
@@ -125,11 +136,11 @@ impl EventLoop {
             return drop(reply.send(Err(failure)));
         }
         let (remover, removed) = oneshot::channel();
-        let removal = Change::Remove {
+        let removal = LifecycleOperation::Remove {
             force: false,
             volumes: false,
         };
-        self.change(id, removal, remover);
+        self.handle_lifecycle_request(id, removal, remover);
         self.actions.shared.runtime.spawn(async move {
             // Report the start error whether or not the removal succeeded.
             drop(removed.await);
@@ -168,8 +179,8 @@ impl EventLoop {
             }
             Effect::Freeze(ticket) => self.actions.freeze(&container, ticket),
             Effect::Thaw(ticket) => self.actions.thaw(&container, ticket),
-            Effect::ArmGrace { number, seconds } => self.actions.arm_grace(id, number, seconds),
-            Effect::ArmRestart { number, milliseconds } => self.arm_restart(id, number, milliseconds),
+            Effect::ArmGrace { number, seconds } => self.actions.arm_stop_timeout(id, number, seconds),
+            Effect::ArmRestart { number, milliseconds } => self.schedule_restart(id, number, milliseconds),
             Effect::CancelRestart => self.cancel_restart(id),
             Effect::Clean => self.actions.clean(&container),
             Effect::Erase => {
@@ -183,28 +194,28 @@ impl EventLoop {
                     let saved = self.update(id, |_| {});
                     self.log_unsaved(id, saved);
                 }
-                self.actions.hide(&container);
+                self.actions.rename_dir_for_deletion(&container);
             }
             Effect::Outcome(ticket, outcome) => self.complete_request(&container, ticket, outcome),
             Effect::Emit(LifecycleEvent::Started) => {
                 // A client started the container first, so cancel its boot start.
-                if self.take_due(id)
+                if self.take_pending_autostart(id)
                     && let Some(gate) = &self.actions.shared.gate
                 {
-                    gate.passed(id);
+                    gate.on_start_decided(id);
                 }
-                self.emit_volumes(&container, "mount");
-                self.emit_endpoints(&container, "connect");
+                self.emit_volume_events(&container, "mount");
+                self.emit_network_events(&container, "connect");
                 self.emit(&container, "start", []);
             }
             Effect::Emit(LifecycleEvent::Stopped) => self.emit(&container, "stop", []),
-            Effect::Emit(LifecycleEvent::Paused) => self.paused(id, true),
-            Effect::Emit(LifecycleEvent::Unpaused) => self.paused(id, false),
+            Effect::Emit(LifecycleEvent::Paused) => self.record_paused(id, true),
+            Effect::Emit(LifecycleEvent::Unpaused) => self.record_paused(id, false),
             Effect::Emit(LifecycleEvent::Restarted) => self.emit(&container, "restart", []),
         }
     }
 
-    fn paused(&mut self, id: &str, paused: bool) {
+    fn record_paused(&mut self, id: &str, paused: bool) {
         let saved = self.update(id, |container| {
             container.run.paused = paused;
             container.run.state_since = clock::now();
@@ -215,8 +226,8 @@ impl EventLoop {
         self.emit(&container, if paused { "pause" } else { "unpause" }, []);
     }
 
-    fn arm_restart(&mut self, id: &str, number: u64, milliseconds: u64) {
-        let count = self.restarts(id, |restarts| restarts.count());
+    fn schedule_restart(&mut self, id: &str, number: u64, milliseconds: u64) {
+        let count = self.with_restart_state(id, |restarts| restarts.count());
         let saved = self.update(id, |container| {
             container.run.status = Status::Restarting;
             container.run.restart_count = count;
@@ -240,7 +251,7 @@ impl EventLoop {
         if let Some(entry) = self.containers.get_mut(id) {
             entry.retained_registration = None;
         }
-        let manually_stopped = !self.closed && self.restarts(id, |restarts| restarts.is_manually_stopped());
+        let manually_stopped = !self.closed && self.with_restart_state(id, |restarts| restarts.is_manually_stopped());
         let saved = self.update(id, |container| {
             if container.run.status == Status::Restarting {
                 container.run.status = Status::Exited;
@@ -251,9 +262,11 @@ impl EventLoop {
         self.publish_registrations();
     }
 
-    pub(super) fn restarts<T: Default>(&mut self, id: &str, read: impl FnOnce(&mut RestartState) -> T) -> T {
+    pub(super) fn with_restart_state<T: Default>(&mut self, id: &str, read: impl FnOnce(&mut RestartState) -> T) -> T {
         let entry = self.containers.get_mut(id);
-        entry.map(|entry| read(entry.lifecycle.restarts())).unwrap_or_default()
+        entry
+            .map(|entry| read(entry.lifecycle.restart_state_mut()))
+            .unwrap_or_default()
     }
 
     fn complete_request(&mut self, container: &Container, ticket: Ticket, outcome: Outcome) {
@@ -295,6 +308,6 @@ impl EventLoop {
     }
 }
 
-fn grace_of(seconds: i64) -> Grace {
+fn grace_from_seconds(seconds: i64) -> Grace {
     u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds)
 }

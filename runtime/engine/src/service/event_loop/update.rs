@@ -10,12 +10,12 @@ use crate::model::error::{Failure, InvalidRequest};
 use crate::model::inputs::Reply;
 use crate::model::lifecycle::Phase;
 use crate::model::restart::Policy;
-use crate::model::update::merged;
+use crate::model::update::apply_update;
 
 impl EventLoop {
     /// Validates an update. For a running container, applies the limits first and saves them on success.
     pub(super) fn update_options(&mut self, reference: &str, changes: Box<HostConfig>, reply: Reply<()>) {
-        let checked = self.id_of(reference).and_then(|id| {
+        let checked = self.resolve_container_id(reference).and_then(|id| {
             let entry = &self.containers[&id];
             match entry.lifecycle.phase() {
                 Phase::Erasing | Phase::Gone => Err(Failure::BeingRemoved { id }),
@@ -32,23 +32,28 @@ impl EventLoop {
             }
             // A launch in progress may already have set its limits; the new ones then apply to the next run.
             Ok((id, _)) => {
-                let changed = self.options_changed(&id, &changes, false);
+                let changed = self.save_updated_options(&id, &changes, false);
                 self.reply_when_durable(reply, changed);
             }
         }
     }
 
     /// Saves an update. If it is already `applied` to the cgroup, a failed write is only logged.
-    pub(super) fn options_changed(&mut self, id: &str, changes: &HostConfig, applied: bool) -> Result<(), Failure> {
+    pub(super) fn save_updated_options(
+        &mut self,
+        id: &str,
+        changes: &HostConfig,
+        applied: bool,
+    ) -> Result<(), Failure> {
         let Some(entry) = self.containers.get(id) else {
             return Err(Failure::NoSuchContainer(id.to_owned()));
         };
-        let host = merged(&entry.container.host_config, changes).map_err(|reason| InvalidRequest::Update {
+        let host = apply_update(&entry.container.host_config, changes).map_err(|reason| InvalidRequest::Update {
             id: id.to_owned(),
             reason,
         })?;
         let limits = berth_plan::resolve_update(&host, &self.actions.shared.facts)?;
-        let policy = Policy::of(&host.restart_policy);
+        let policy = Policy::from_api(&host.restart_policy);
         let change = |container: &mut Container| {
             container.host_config = host;
             container.spec.limits = limits;
@@ -60,7 +65,7 @@ impl EventLoop {
             self.try_update(id, change)?;
         }
         if let Some(entry) = self.containers.get_mut(id) {
-            entry.lifecycle.restarts().change_policy(policy);
+            entry.lifecycle.restart_state_mut().change_policy(policy);
         }
         let container = Arc::clone(&self.containers[id].container);
         self.emit(&container, "update", []);

@@ -9,10 +9,10 @@ use crate::model::error::RecordError;
 
 /// Extension of an unfinished sled snapshot. A crash or full disk leaves one behind, and sled would load it
 /// as the newest.
-const UNFINISHED: &str = "generating";
+const UNFINISHED_SNAPSHOT_EXTENSION: &str = "generating";
 
 /// Size of sled's page cache.
-const CACHE: u64 = 4 * 1024 * 1024;
+const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The database directory.
 pub(super) fn directory(data_dir: &Path) -> PathBuf {
@@ -20,7 +20,7 @@ pub(super) fn directory(data_dir: &Path) -> PathBuf {
 }
 
 /// The ballast file that reserved space for a full disk.
-fn reserve(data_dir: &Path) -> PathBuf {
+fn reserve_file_path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
 }
 
@@ -31,7 +31,9 @@ pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> 
         return Ok(Vec::new());
     }
     let found = match read_database(&directory) {
-        Err(error) if is_full(&error) && fs::remove_file(reserve(data_dir)).is_ok() => read_database(&directory),
+        Err(error) if is_disk_full(&error) && fs::remove_file(reserve_file_path(data_dir)).is_ok() => {
+            read_database(&directory)
+        }
         found => found,
     };
     found.map_err(|source| RecordError::Old {
@@ -43,13 +45,13 @@ pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> 
 fn read_database(directory: &Path) -> sled::Result<Vec<(Key, Vec<u8>)>> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == UNFINISHED) {
+        if path.extension().is_some_and(|end| end == UNFINISHED_SNAPSHOT_EXTENSION) {
             fs::remove_file(path)?;
         }
     }
     let database = sled::Config::new()
         .path(directory)
-        .cache_capacity(CACHE)
+        .cache_capacity(SLED_CACHE_BYTES)
         .flush_every_ms(None)
         .open()?;
     let mut found = Vec::new();
@@ -63,13 +65,13 @@ fn read_database(directory: &Path) -> sled::Result<Vec<(Key, Vec<u8>)>> {
     Ok(found)
 }
 
-fn is_full(error: &sled::Error) -> bool {
+fn is_disk_full(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull)
 }
 
 /// Deletes the version 1 files after migration.
 pub(super) fn remove(data_dir: &Path) {
-    let (directory, reserve) = (directory(data_dir), reserve(data_dir));
+    let (directory, reserve) = (directory(data_dir), reserve_file_path(data_dir));
     let removed = [fs::remove_dir_all(&directory), fs::remove_file(&reserve)];
     for (path, removed) in [&directory, &reserve].into_iter().zip(removed) {
         match removed {

@@ -13,7 +13,7 @@ use super::line::{Entry, Key, Kind, Line};
 use crate::model::error::RecordError;
 
 /// The names of the files.
-const NAMES: [&str; 2] = ["a", "b"];
+const FILE_NAMES: [&str; 2] = ["a", "b"];
 
 /// Initial size of each file in bytes, enough for about 100 containers. Both grow when live records fill half of one.
 const CAPACITY: u64 = 2 * 1024 * 1024;
@@ -22,8 +22,8 @@ const CAPACITY: u64 = 2 * 1024 * 1024;
 const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Owner-only, since environment variables may contain secrets.
-const PRIVATE: u32 = 0o600;
-const PRIVATE_DIRECTORY: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// Documents by key; `None` marks a deletion.
 type Documents = BTreeMap<Key, Option<Vec<u8>>>;
@@ -73,14 +73,14 @@ impl Journal {
     pub(super) fn open(directory: &Path) -> Result<Self, RecordError> {
         let (files, capacity) = open_files(directory)?;
         let found = [read(&files[0]), read(&files[1])];
-        let [first, second] = found.map(|found| found.map_err(failed("reading", directory)));
+        let [first, second] = found.map(|found| found.map_err(journal_error("reading", directory)));
         let mut found = [first?, second?];
         let newest = usize::from(found[1].generation > found[0].generation);
         let [older, newer] = [1 - newest, newest].map(|file| std::mem::take(&mut found[file]));
         let is_damaged = newer.valid_bytes < newer.synced;
         if is_damaged {
             tracing::error!(
-                path = %directory.join(NAMES[newest]).display(),
+                path = %directory.join(FILE_NAMES[newest]).display(),
                 "the records of containers are damaged: some recent changes may be lost"
             );
         }
@@ -117,13 +117,13 @@ impl Journal {
     }
 
     /// All records of a kind, by their ids.
-    pub(super) fn all(&self, kind: Kind) -> Result<Vec<(String, Vec<u8>)>, RecordError> {
+    pub(super) fn read_all(&self, kind: Kind) -> Result<Vec<(String, Vec<u8>)>, RecordError> {
         let keys = self.index.keys().filter(|key| key.0 == kind);
-        let documents = keys.map(|key| Ok((key.1.clone(), self.document(key)?)));
+        let documents = keys.map(|key| Ok((key.1.clone(), self.read_document(key)?)));
         documents.collect()
     }
 
-    fn document(&self, key: &Key) -> Result<Vec<u8>, RecordError> {
+    fn read_document(&self, key: &Key) -> Result<Vec<u8>, RecordError> {
         if let Some(Some(document)) = self.unsynced.get(key) {
             return Ok(document.clone());
         }
@@ -136,7 +136,7 @@ impl Journal {
                 Some(Entry::Record(_, None) | Entry::Begin) | None => Err(io::ErrorKind::InvalidData.into()),
             }
         };
-        read().map_err(failed("reading", &self.path()))
+        read().map_err(journal_error("reading", &self.path()))
     }
 
     /// Writes a change that may be rejected: on failure it is rolled back.
@@ -212,7 +212,7 @@ impl Journal {
         let mut bytes = Vec::new();
         let mut index = BTreeMap::new();
         for key in keys.into_iter().filter(|key| self.has(key)) {
-            let document = self.document(&key)?;
+            let document = self.read_document(&key)?;
             let line = encode(Entry::Record(key.clone(), Some(&document)));
             let span = LineSpan {
                 offset: bytes.len() as u64,
@@ -240,7 +240,7 @@ impl Journal {
             .and_then(|()| file.sync_data())
             .and_then(|()| file.write_all_at(&begin, bytes.len() as u64))
             .and_then(|()| file.sync_data());
-        written.map_err(failed("writing", &self.directory.join(NAMES[other])))?;
+        written.map_err(journal_error("writing", &self.directory.join(FILE_NAMES[other])))?;
         self.current = other;
         self.end = end;
         self.synced = end;
@@ -262,30 +262,27 @@ impl Journal {
     /// Grows both files to at least twice `used`.
     fn grow(&mut self, used: u64) -> Result<(), RecordError> {
         let new_capacity = (used * 2).next_power_of_two().max(self.capacity);
-        for (file, name) in self.files.iter().zip(NAMES) {
+        for (file, name) in self.files.iter().zip(FILE_NAMES) {
             let grown = file.metadata().and_then(|found| {
                 let length = found.len();
                 // On failure, release the partial allocation.
-                fill(file, length, new_capacity).inspect_err(|_| drop(file.set_len(length)))
+                preallocate_with_zeros(file, length, new_capacity).inspect_err(|_| drop(file.set_len(length)))
             });
-            grown.map_err(failed("growing", &self.directory.join(name)))?;
+            grown.map_err(journal_error("growing", &self.directory.join(name)))?;
         }
         self.capacity = new_capacity;
         Ok(())
     }
 
     fn path(&self) -> PathBuf {
-        self.directory.join(NAMES[self.current])
+        self.directory.join(FILE_NAMES[self.current])
     }
 }
 
 /// Opens both files and returns their common capacity.
 fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(PRIVATE_DIRECTORY)
-        .create(directory);
-    created.map_err(failed("creating", directory))?;
+    let created = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
+    created.map_err(journal_error("creating", directory))?;
     let open = |name: &str| {
         let path = directory.join(name);
         let opened = File::options()
@@ -293,27 +290,27 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
             .write(true)
             .create(true)
             .truncate(false)
-            .mode(PRIVATE)
+            .mode(FILE_MODE)
             .open(&path);
         let opened = opened.and_then(|file| {
             let length = file.metadata()?.len();
             if length == 0 {
-                overwrite_in_place(&file);
+                disable_copy_on_write(&file);
             }
             if length < initial_capacity() {
-                fill(&file, length, initial_capacity())?;
+                preallocate_with_zeros(&file, length, initial_capacity())?;
             }
             Ok((file, length))
         });
-        opened.map_err(failed("opening", &path))
+        opened.map_err(journal_error("opening", &path))
     };
-    let ((first, one), (second, other)) = (open(NAMES[0])?, open(NAMES[1])?);
+    let ((first, one), (second, other)) = (open(FILE_NAMES[0])?, open(FILE_NAMES[1])?);
     let shorter = one.min(other);
     if shorter == 0 {
         // Sync the directories, so that the new files survive a power loss.
         for path in [directory, directory.parent().unwrap_or(directory)] {
             let synced = File::open(path).and_then(|directory| directory.sync_all());
-            synced.map_err(failed("flushing", path))?;
+            synced.map_err(journal_error("flushing", path))?;
         }
     }
     Ok(([first, second], shorter.max(initial_capacity())))
@@ -321,7 +318,7 @@ fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
 
 /// Sets `NOCOW`; otherwise copy-on-write file systems need free space for every write. Other file systems
 /// lack the flag.
-fn overwrite_in_place(file: &File) {
+fn disable_copy_on_write(file: &File) {
     let set = rustix::fs::ioctl_getflags(file)
         .and_then(|flags| rustix::fs::ioctl_setflags(file, flags | rustix::fs::IFlags::NOCOW));
     if let Err(error) = set {
@@ -330,7 +327,7 @@ fn overwrite_in_place(file: &File) {
 }
 
 /// Preallocates a file by writing zeros, then syncs it.
-fn fill(file: &File, from: u64, to: u64) -> io::Result<()> {
+fn preallocate_with_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(ZERO_CHUNK_BYTES).unwrap_or_default()];
     let mut offset = from;
     while offset < to {
@@ -377,7 +374,7 @@ fn initial_capacity() -> u64 {
     setting.map_or(CAPACITY, |bytes| bytes.clamp(ZERO_CHUNK_BYTES, CAPACITY))
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {
+fn journal_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {
     let path = path.to_owned();
     move |source| RecordError::Journal { doing, path, source }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Digits of the checksum.
-const CHECKSUM: usize = 8;
+const CHECKSUM_HEX_DIGITS: usize = 8;
 
 /// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ impl<'a> Line<'a> {
             text.push(b' ');
             text.extend_from_slice(document);
         }
-        let mut line = format!("{:0CHECKSUM$x} ", crc32c::crc32c(&text)).into_bytes();
+        let mut line = format!("{:0CHECKSUM_HEX_DIGITS$x} ", crc32c::crc32c(&text)).into_bytes();
         line.append(&mut text);
         line.push(b'\n');
         line
@@ -63,7 +63,7 @@ impl<'a> Line<'a> {
 
     /// Returns `None` for a truncated or corrupt line.
     pub(super) fn decode(line: &'a [u8]) -> Option<Self> {
-        let (checksum, text) = line.strip_suffix(b"\n")?.split_at_checked(CHECKSUM)?;
+        let (checksum, text) = line.strip_suffix(b"\n")?.split_at_checked(CHECKSUM_HEX_DIGITS)?;
         let text = text.strip_prefix(b" ")?;
         let checksum = u32::from_str_radix(std::str::from_utf8(checksum).ok()?, 16).ok()?;
         if crc32c::crc32c(text) != checksum {

@@ -58,7 +58,7 @@ fn rules_use_devices_allow_format() {
 
 #[test]
 fn bpf_program_enforces_rules() {
-    let program = program(&rules());
+    let program = build_device_filter(&rules());
     let (block, character) = (1, 2);
     let (mknod, read, write) = (1, 2, 4);
     assert!(allows(&program, character, read | write | mknod, 1, 3));
@@ -68,5 +68,5 @@ fn bpf_program_enforces_rules() {
     assert!(!allows(&program, character, mknod, 136, 7));
     assert!(allows(&program, block, mknod, 8, 0));
     assert!(!allows(&program, block, mknod | read, 8, 0));
-    assert!(!allows(&super::program(&[]), character, read, 1, 3));
+    assert!(!allows(&super::build_device_filter(&[]), character, read, 1, 3));
 }

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use super::{
-    BridgeConfig, TABLE, bridge, connect, endpoint, ensure_bridge, in_host_netns, inside, is_unreachable, nft,
-    observed_source, published, serve,
+    BridgeConfig, TABLE, bridge, connect, endpoint, ensure_bridge, in_host_netns, is_unreachable, nft, observed_source,
+    port_forward, run_in_netns, serve,
 };
 use crate::firewall::{allow_networks, remove_rules};
 use crate::nft::NetworkConfig;
@@ -34,7 +34,10 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         ensure_bridge(&own).unwrap();
         nft::ensure_table(TABLE, &own).unwrap();
         allow_networks(TABLE, &networks).unwrap();
-        assert!(!nft::has_filter(2).unwrap(), "no iptables filter table is created");
+        assert!(
+            !nft::has_iptables_filter_table(2).unwrap(),
+            "no iptables filter table is created"
+        );
         let uplink = BridgeConfig {
             name: "uplink0".to_owned(),
             address: Ipv4Addr::new(198, 51, 100, 1),
@@ -46,21 +49,24 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         let (namespace, outside) = (connect(&web).unwrap(), connect(&neighbour).unwrap());
         serve(&namespace, 80);
         serve(&outside, 80);
-        nft::publish(TABLE, &[published(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
+        nft::publish(TABLE, &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
         // The rules that Docker sets up.
         iptables("-P FORWARD DROP");
         iptables("-N DOCKER-USER");
         iptables("-A FORWARD -j DOCKER-USER");
         let before = iptables("-S");
-        assert!(inside(&namespace, || is_unreachable(neighbour.address, 80)));
+        assert!(run_in_netns(&namespace, || is_unreachable(neighbour.address, 80)));
         for _ in 0..2 {
             allow_networks(TABLE, &networks).unwrap();
         }
-        inside(&namespace, || observed_source(neighbour.address, 80)).unwrap();
-        inside(&outside, || observed_source(uplink.address, 8000)).unwrap();
-        assert!(inside(&outside, || is_unreachable(web.address, 80)), "not published");
+        run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
+        run_in_netns(&outside, || observed_source(uplink.address, 8000)).unwrap();
+        assert!(
+            run_in_netns(&outside, || is_unreachable(web.address, 80)),
+            "not published"
+        );
         iptables("-I DOCKER-USER -d 198.51.100.2 -j DROP");
-        assert!(inside(&namespace, || is_unreachable(neighbour.address, 80)));
+        assert!(run_in_netns(&namespace, || is_unreachable(neighbour.address, 80)));
         iptables("-F DOCKER-USER");
         // Simulate Docker adding its jump again after a restart; it must still precede ours.
         iptables("-D FORWARD -j DOCKER-USER");
@@ -82,8 +88,8 @@ fn rules_are_restored_after_flush_ruleset() {
         ensure_bridge(&networks[0].bridge).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
         let (own, ports) = (endpoint(&networks[0].bridge, 2), PublishedPorts::new(TABLE));
-        let port = |number| published(Ipv4Addr::UNSPECIFIED, number, own.address, 80);
-        let at = published(Ipv4Addr::LOCALHOST, 8000, own.address, 80);
+        let port = |number| port_forward(Ipv4Addr::UNSPECIFIED, number, own.address, 80);
+        let at = port_forward(Ipv4Addr::LOCALHOST, 8000, own.address, 80);
         let all = [port(8000), port(8001), at];
         ports.publish(&all.map(PublishedRange::from)).unwrap();
         let guards = nft::ForwardingGuards::find().unwrap();
@@ -96,7 +102,7 @@ fn rules_are_restored_after_flush_ruleset() {
         ports.unpublish(&[PublishedRange::from(port(8001))]).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
         // Restore the guard tables as a restarted engine would.
-        let kept = nft::ForwardingGuards::saved(dir.path());
+        let kept = nft::ForwardingGuards::load_saved(dir.path());
         assert_eq!(kept, guards);
         kept.restore().unwrap();
         assert_eq!(ports.restore().unwrap(), 2);

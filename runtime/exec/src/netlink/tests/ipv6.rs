@@ -6,7 +6,9 @@ use std::os::fd::OwnedFd;
 use std::thread;
 
 use super::super::{BridgeConfig, Endpoint, Endpoint6, Protocol, add_ipv6, ensure_bridge, flush_flows, sysctl};
-use super::{TABLE, TIMEOUT, UNREACHABLE_TIMEOUT, bridge, connect, endpoint, in_host_netns, inside, published};
+use super::{
+    TABLE, TIMEOUT, UNREACHABLE_TIMEOUT, bridge, connect, endpoint, in_host_netns, port_forward, run_in_netns,
+};
 use crate::nft::{self, NetworkConfig, PortForward};
 
 const SUBNET: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xbe, 0, 0, 0, 0, 0, 0);
@@ -31,7 +33,7 @@ pub(super) fn with_ipv6(bridge: &BridgeConfig, subnet: Ipv6Addr, last: u8) -> En
 
 /// Starts a server that replies to each connection with the client's address.
 fn serve(namespace: &OwnedFd, port: u16) {
-    let listener = inside(namespace, || TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap());
+    let listener = run_in_netns(namespace, || TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap());
     thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
@@ -77,7 +79,7 @@ fn ipv6_port_is_reachable_except_via_loopback() {
             let other = connect(&with_ipv6(&bridge, SUBNET, 3)).unwrap();
             serve(&namespace, 80);
             let (own, gateway) = (address_in(SUBNET, 2), address_in(SUBNET, 1));
-            let port = published(Ipv6Addr::UNSPECIFIED, 8000, own, 80);
+            let port = port_forward(Ipv6Addr::UNSPECIFIED, 8000, own, 80);
             nft::publish(TABLE, &[port]).unwrap();
             assert_eq!(nft::list_published(TABLE).unwrap(), [port]);
 
@@ -88,11 +90,11 @@ fn ipv6_port_is_reachable_except_via_loopback() {
                 "host by its address"
             );
             assert_eq!(
-                inside(&other, || observed_source(own, 80)),
+                run_in_netns(&other, || observed_source(own, 80)),
                 address_in(SUBNET, 3).to_string()
             );
-            inside(&other, || observed_source(gateway, 8000));
-            inside(&namespace, || observed_source(gateway, 8000));
+            run_in_netns(&other, || observed_source(gateway, 8000));
+            run_in_netns(&namespace, || observed_source(gateway, 8000));
             // Traffic to `::1` is not translated and reaches a local listener.
             let local = TcpListener::bind((Ipv6Addr::LOCALHOST, 8000)).unwrap();
             TcpStream::connect_timeout(&local.local_addr().unwrap(), TIMEOUT).unwrap();
@@ -130,17 +132,17 @@ fn external_host_reaches_only_published_address_and_port() {
         serve(&namespace, 80);
         serve(&outside, 80);
         let (own, host) = (address_in(SUBNET, 2), address_in(OUTSIDE, 1));
-        nft::publish(TABLE, &[published(host, 8000, own, 80)]).unwrap();
-        let seen = inside(&outside, || observed_source(host, 8000));
+        nft::publish(TABLE, &[port_forward(host, 8000, own, 80)]).unwrap();
+        let seen = run_in_netns(&outside, || observed_source(host, 8000));
         assert_eq!(seen, address_in(OUTSIDE, 2).to_string(), "the source is kept");
-        assert!(inside(&outside, || is_unreachable(own, 80)));
+        assert!(run_in_netns(&outside, || is_unreachable(own, 80)));
         assert!(
             is_unreachable(address_in(SUBNET, 1), 8000),
             "another address of the host"
         );
-        let seen = inside(&namespace, || observed_source(address_in(OUTSIDE, 2), 80));
+        let seen = run_in_netns(&namespace, || observed_source(address_in(OUTSIDE, 2), 80));
         assert_eq!(seen, host.to_string(), "the container's address is masqueraded");
-        let conflicting = published(host, 8000, address_in(SUBNET, 9), 80);
+        let conflicting = port_forward(host, 8000, address_in(SUBNET, 9), 80);
         assert_eq!(
             nft::publish(TABLE, &[conflicting]).unwrap_err().to_string(),
             format!("Bind for [{host}]:8000 failed: port is already allocated")
@@ -180,11 +182,11 @@ fn ipv6_udp_port_moves_after_conntrack_flush() {
         let client = UdpSocket::bind((address_in(SUBNET, 1), 0)).unwrap();
         let mut buffer = [0; 16];
         for (last, namespace) in [2, 3].into_iter().zip(&namespaces) {
-            let receiver = inside(namespace, || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 53)).unwrap());
+            let receiver = run_in_netns(namespace, || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 53)).unwrap());
             receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
             let port = PortForward {
                 protocol: Protocol::Udp,
-                ..published(Ipv6Addr::UNSPECIFIED, 5300, address_in(SUBNET, last), 53)
+                ..port_forward(Ipv6Addr::UNSPECIFIED, 5300, address_in(SUBNET, last), 53)
             };
             nft::publish(TABLE, &[port]).unwrap();
             client.send_to(b"hello", (address_in(SUBNET, 1), 5300)).unwrap();

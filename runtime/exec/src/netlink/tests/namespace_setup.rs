@@ -6,8 +6,8 @@ use std::thread;
 
 use berth_plan::HostStep;
 
-use super::super::{Endpoint, Family, Socket, add_port, index, join, route, set_default_route, sysctl};
-use super::{bridge, connect, endpoint, in_host_netns, inside, interfaces, loopback_only_namespace};
+use super::super::{Endpoint, Family, Socket, add_port, interface_index, join, route, set_default_route, sysctl};
+use super::{bridge, connect, endpoint, in_host_netns, interfaces, loopback_only_namespace, run_in_netns};
 use crate::published_ports::PublishedPorts;
 use crate::{PendingNetwork, host, rollback};
 
@@ -21,18 +21,18 @@ fn no_ports() -> PublishedPorts {
 
 fn ipv6_is_off(namespace: &OwnedFd, on: &str) -> bool {
     let path = format!("net/ipv6/conf/{on}/disable_ipv6");
-    inside(namespace, || sysctl::get(&path).unwrap()).is_none_or(|value| value == "1")
+    run_in_netns(namespace, || sysctl::get(&path).unwrap()).is_none_or(|value| value == "1")
 }
 
 /// The IPv6 addresses, as the kernel lists them.
 fn addresses6(namespace: &OwnedFd) -> String {
-    inside(namespace, || {
+    run_in_netns(namespace, || {
         std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default()
     })
 }
 
 fn addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
-    inside(namespace, || {
+    run_in_netns(namespace, || {
         let mut socket = Socket::open(Family::Route).unwrap();
         let found = route::addresses(&mut socket).unwrap();
         found.into_iter().map(|found| found.address).collect()
@@ -56,7 +56,7 @@ fn ipv6_is_enabled_only_where_requested() {
         moved.mac = [2, 0, 0, 0, 0, 9];
         let moved = connect(&moved).unwrap();
         for (namespace, wanted) in [(&container, "0"), (&moved, "1")] {
-            let notify = inside(namespace, || sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap());
+            let notify = run_in_netns(namespace, || sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap());
             assert_eq!(notify.as_deref(), Some(wanted));
         }
         if sysctl::get("net/ipv6/conf/all/disable_ipv6").unwrap().is_none() {
@@ -91,9 +91,9 @@ fn kernel_echoes_veth_indices() {
         let master = super::super::link_by_name(&mut host, &bridge.name).unwrap();
         let endpoint = endpoint(&bridge, 2);
         let indexes = add_port(&mut host, &endpoint, &master, loopback_only.as_fd()).unwrap();
-        let outer = index(&mut host, &endpoint.host_interface).unwrap();
-        let inner = inside(&loopback_only, || {
-            index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
+        let outer = interface_index(&mut host, &endpoint.host_interface).unwrap();
+        let inner = run_in_netns(&loopback_only, || {
+            interface_index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
         });
         // Kernels before 6.2 do not echo the indices.
         assert!(indexes.is_none_or(|indexes| indexes == (outer, inner)), "{indexes:?}");
@@ -112,10 +112,10 @@ fn batch_reports_index_of_first_failure() {
             address(existing, 1),
             address(existing, 3),
         ];
-        let (failed_index, error) = socket.requests(requests).unwrap_err();
+        let (failed_index, error) = socket.send_requests(requests).unwrap_err();
         assert_eq!((failed_index, error.raw_os_error()), (1, Some(libc::ENODEV)));
         // No stale reply is left for the next request.
-        socket.requests(vec![address(existing, 4)]).unwrap();
+        socket.send_requests(vec![address(existing, 4)]).unwrap();
         assert_eq!(route::addresses(&mut socket).unwrap().len(), 4, "127.0.0.1 too");
     });
 }
@@ -205,11 +205,11 @@ fn reused_address_reaches_new_container() {
         let first = endpoint(&bridge, 2);
         let last = connect(&first).unwrap();
         super::serve(&last, 80);
-        inside(&neighbour, || super::observed_source(first.address, 80)).unwrap();
+        run_in_netns(&neighbour, || super::observed_source(first.address, 80)).unwrap();
         let mut second = endpoint(&bridge, 2);
         second.host_interface = "vtnext".to_owned();
         let next = connect(&second).unwrap();
         super::serve(&next, 81);
-        inside(&neighbour, || super::observed_source(second.address, 81)).unwrap();
+        run_in_netns(&neighbour, || super::observed_source(second.address, 81)).unwrap();
     });
 }

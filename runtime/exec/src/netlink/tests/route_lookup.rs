@@ -26,14 +26,14 @@ fn default_route_does_not_count_as_specific_route() {
         ];
         assert_eq!(routes_to(&addresses).unwrap(), before);
         let mut socket = Socket::open(Family::Route).unwrap();
-        let index = route::link(&mut socket, &bridge.name).unwrap().unwrap().index;
+        let index = route::link_by_name(&mut socket, &bridge.name).unwrap().unwrap().index;
         let gateway = Ipv4Addr::new(172, 29, 0, 9);
         socket.request(route::default_route(gateway, index)).unwrap();
         assert_eq!(routes_to(&addresses).unwrap(), before);
         // Equivalent to `ip route add 172.24.0.0/16 via 172.29.0.9`.
         let fixed = [2, 16, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0];
         let route = Message::new(route::RTM_NEWROUTE, route::NLM_F_CREATE)
-            .fixed(&fixed)
+            .fixed_header(&fixed)
             .attribute(RTA_DST, &[172, 24, 0, 0])
             .attribute(RTA_GATEWAY, &gateway.octets());
         socket.request(route).unwrap();

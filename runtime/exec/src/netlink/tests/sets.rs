@@ -27,7 +27,7 @@ fn network(number: u16) -> NetworkConfig {
 }
 
 /// The tokens of `nft list table`, sorted so that the order of sets and elements does not matter.
-fn listed() -> Vec<String> {
+fn sorted_table_tokens() -> Vec<String> {
     let table = run_command("nft", &format!("list table inet {TABLE}"));
     let tokens = table.split([',', ' ', '\t', '\n']).filter(|token| !token.is_empty());
     let mut tokens: Vec<String> = tokens.map(str::to_owned).collect();
@@ -45,15 +45,17 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
         (11..=1000).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
         assert_eq!(rules(), few);
         assert!(nft::is_intact(TABLE, &networks).unwrap());
-        let one_by_one = listed();
+        let one_by_one = sorted_table_tokens();
         nft::remove_table(TABLE).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
         assert!(
-            listed() == one_by_one,
+            sorted_table_tokens() == one_by_one,
             "adding all networks at once gives the same table"
         );
         nft::ensure_networks(TABLE, &networks[..999]).unwrap();
-        assert!(!listed().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned()));
+        assert!(
+            !sorted_table_tokens().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())
+        );
         assert!(!nft::is_intact(TABLE, &networks).unwrap());
     });
 }
@@ -63,16 +65,16 @@ fn table_survives_nft_save_and_load() {
     in_host_netns(|| {
         let networks: Vec<_> = (0..10).map(network).collect();
         nft::ensure_networks(TABLE, &networks).unwrap();
-        let (before, file) = (listed(), tempfile::NamedTempFile::new().unwrap());
+        let (before, file) = (sorted_table_tokens(), tempfile::NamedTempFile::new().unwrap());
         std::fs::write(&file, run_command("nft", "list ruleset")).unwrap();
         run_command("nft", "flush ruleset");
         run_command("nft", &format!("-f {}", file.path().display()));
         assert!(nft::is_intact(TABLE, &networks).unwrap());
-        assert_eq!(listed(), before);
+        assert_eq!(sorted_table_tokens(), before);
         run_command("nft", &format!("flush set inet {TABLE} hidden_27"));
         assert!(!nft::is_intact(TABLE, &networks).unwrap());
         nft::ensure_networks(TABLE, &networks).unwrap();
-        assert_eq!(listed(), before);
+        assert_eq!(sorted_table_tokens(), before);
     });
 }
 
@@ -109,7 +111,7 @@ fn subnet_cache_tracks_every_change() {
         ] {
             run_command("ip", change);
             assert_eq!(
-                sorted(cache.taken().unwrap()),
+                sorted(cache.used_subnets().unwrap()),
                 sorted(taken_subnets().unwrap()),
                 "after {change}"
             );

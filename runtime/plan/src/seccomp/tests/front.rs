@@ -62,7 +62,7 @@ fn frontend_filter_restricts_syscall_arguments() {
 #[test]
 fn frontend_filter_uses_valid_syscall_names() {
     let [native, _] = tables::for_architecture(Architecture::X86_64);
-    for name in super::super::front::names() {
+    for name in super::super::front::syscall_names() {
         assert!(native.numbers.contains_key(name), "{name}");
     }
     let other = front_filter(Architecture::Aarch64);

@@ -24,7 +24,7 @@ pub(crate) fn read(headers: &HeaderMap) -> BasicAuth {
     let code = value
         .split_at_checked(SCHEME.len())
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME));
-    let pair = code.and_then(|(_, code)| decode(code));
+    let pair = code.and_then(|(_, code)| decode_base64(code));
     let Some(pair) = pair else {
         return BasicAuth::Malformed;
     };
@@ -38,7 +38,7 @@ pub(crate) fn read(headers: &HeaderMap) -> BasicAuth {
 }
 
 /// Decodes strict base64: standard alphabet, padding required.
-fn decode(code: &[u8]) -> Option<Vec<u8>> {
+fn decode_base64(code: &[u8]) -> Option<Vec<u8>> {
     let (groups, []) = code.as_chunks::<4>() else {
         return None;
     };
@@ -51,7 +51,7 @@ fn decode(code: &[u8]) -> Option<Vec<u8>> {
         }
         let mut bits = 0_u32;
         for letter in &group[..letters] {
-            bits = bits << 6 | sextet(*letter)?;
+            bits = bits << 6 | base64_digit_value(*letter)?;
         }
         bits <<= 6 * (4 - letters);
         bytes.extend_from_slice(&bits.to_be_bytes()[1..letters]);
@@ -59,7 +59,7 @@ fn decode(code: &[u8]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn sextet(letter: u8) -> Option<u32> {
+fn base64_digit_value(letter: u8) -> Option<u32> {
     Some(u32::from(match letter {
         b'A'..=b'Z' => letter - b'A',
         b'a'..=b'z' => letter - b'a' + 26,

@@ -21,13 +21,13 @@ pub(crate) const MAX_PASSWORD_BYTES: usize = 72;
 const CACHE_CAPACITY: usize = 1_024;
 
 /// Maximum requests queued for hashing; further ones get a 503. With one thread, the last waits about 30 s.
-const MAX_WAITING: usize = 512;
+const MAX_QUEUED_HASHES: usize = 512;
 
 /// Salt and hash checked for unknown users, to keep the timing uniform.
 const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
 /// [`BCRYPT_COST`], unless a test overrides it through the environment.
-fn cost() -> u32 {
+fn bcrypt_cost() -> u32 {
     static CHOSEN: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
         let hidden = hidden.and_then(|cost| cost.parse().ok());
@@ -78,14 +78,17 @@ impl Passwords {
             secret,
             verified: Mutex::default(),
             hashers: Arc::new(Semaphore::new((processors / 2).max(1))),
-            queue_slots: Arc::new(Semaphore::new(MAX_WAITING)),
+            queue_slots: Arc::new(Semaphore::new(MAX_QUEUED_HASHES)),
         }
     }
 
     /// The hash of a new password, which must not be longer than [`MAX_PASSWORD_BYTES`].
     pub(crate) async fn hash(&self, password: String) -> Result<String, KeysError> {
         let permits = self.acquire_permits().await?;
-        let hash = blocking(permits, move || bcrypt::hash(truncate(password.as_bytes()), cost())).await?;
+        let hash = run_blocking(permits, move || {
+            bcrypt::hash(truncate(password.as_bytes()), bcrypt_cost())
+        })
+        .await?;
         // Hashing fails only if no random salt can be generated.
         hash.map_err(|_| KeysError::Rejected(AdmissionError::Stopped))
     }
@@ -96,7 +99,7 @@ impl Passwords {
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
-        let compared = hash.map_or_else(|| format!("$2b${:02}${DUMMY_HASH}", cost()), str::to_owned);
+        let compared = hash.map_or_else(|| format!("$2b${:02}${DUMMY_HASH}", bcrypt_cost()), str::to_owned);
         let short = password.len() <= MAX_PASSWORD_BYTES;
         let candidate = truncate(password).to_vec();
         let permits = self.acquire_permits().await?;
@@ -104,7 +107,7 @@ impl Passwords {
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
             return Ok(true);
         }
-        let is_valid = blocking(permits, move || bcrypt::verify(candidate, &compared).unwrap_or(false)).await?;
+        let is_valid = run_blocking(permits, move || bcrypt::verify(candidate, &compared).unwrap_or(false)).await?;
         let is_valid = is_valid && short && hash.is_some();
         if let Some(fingerprint) = fingerprint.filter(|_| is_valid) {
             self.verified().add(fingerprint);
@@ -159,7 +162,7 @@ fn truncate(password: &[u8]) -> &[u8] {
     &password[..password.len().min(MAX_PASSWORD_BYTES)]
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     permits: HashPermits,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, KeysError> {

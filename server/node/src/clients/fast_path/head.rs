@@ -22,7 +22,7 @@ pub(crate) struct RequestHead<'a> {
 
 /// The result of parsing a request head.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Parsed<'a> {
+pub(crate) enum HeadParseResult<'a> {
     /// The complete head of a fast-path request.
     Complete(RequestHead<'a>),
     /// More bytes are needed.
@@ -40,29 +40,41 @@ const METHODS: [(&[u8], Method); 4] = [
 const PREFIX: &[u8] = b"/v2/keys";
 
 /// Parses the request line and headers.
-pub(crate) fn parse(bytes: &[u8]) -> Parsed<'_> {
+pub(crate) fn parse(bytes: &[u8]) -> HeadParseResult<'_> {
     let Some((method, target)) = METHODS.iter().find_map(|(token, method)| {
         let rest = bytes.strip_prefix(*token)?;
         Some((method, rest))
     }) else {
         let is_prefix = METHODS.iter().any(|(token, _)| token.starts_with(bytes));
-        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+        return if is_prefix {
+            HeadParseResult::Partial
+        } else {
+            HeadParseResult::Other
+        };
     };
     if !target.starts_with(PREFIX) {
         let is_prefix = PREFIX.starts_with(target);
-        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+        return if is_prefix {
+            HeadParseResult::Partial
+        } else {
+            HeadParseResult::Other
+        };
     }
-    let Some(end) = target.iter().position(|byte| !is_target(*byte)) else {
-        return Parsed::Partial;
+    let Some(end) = target.iter().position(|byte| !is_request_target_byte(*byte)) else {
+        return HeadParseResult::Partial;
     };
     let (target, rest) = target.split_at(end);
     const VERSION: &[u8] = b" HTTP/1.1\r\n";
     let Some(rest) = rest.strip_prefix(VERSION) else {
         let is_prefix = VERSION.starts_with(rest);
-        return if is_prefix { Parsed::Partial } else { Parsed::Other };
+        return if is_prefix {
+            HeadParseResult::Partial
+        } else {
+            HeadParseResult::Other
+        };
     };
     let Ok(target) = str::from_utf8(target) else {
-        return Parsed::Other;
+        return HeadParseResult::Other;
     };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let mut head = RequestHead {
@@ -76,10 +88,10 @@ pub(crate) fn parse(bytes: &[u8]) -> Parsed<'_> {
     match parse_headers(rest, &mut head) {
         Ok(Some(left)) => {
             head.length = bytes.len() - left;
-            Parsed::Complete(head)
+            HeadParseResult::Complete(head)
         }
-        Ok(None) => Parsed::Partial,
-        Err(NotFastPath) => Parsed::Other,
+        Ok(None) => HeadParseResult::Partial,
+        Err(NotFastPath) => HeadParseResult::Other,
     }
 }
 
@@ -108,10 +120,13 @@ fn parse_headers<'a>(mut rest: &'a [u8], head: &mut RequestHead<'a>) -> Result<O
             }
             return Ok(Some(remaining.len()));
         }
-        let colon = line.iter().position(|byte| !is_name(*byte)).ok_or(NotFastPath)?;
+        let colon = line
+            .iter()
+            .position(|byte| !is_header_name_byte(*byte))
+            .ok_or(NotFastPath)?;
         let (name, value) = line.split_at(colon);
         let value = value.strip_prefix(b":").ok_or(NotFastPath)?;
-        if name.is_empty() || !value.iter().all(|byte| is_value(*byte)) {
+        if name.is_empty() || !value.iter().all(|byte| is_header_value_byte(*byte)) {
             return Err(NotFastPath);
         }
         parse_header(name, value.trim_ascii(), head, &mut seen)?;
@@ -164,15 +179,15 @@ const SAFE_TARGET_BYTES: [bool; 256] = {
     table
 };
 
-fn is_target(byte: u8) -> bool {
+fn is_request_target_byte(byte: u8) -> bool {
     SAFE_TARGET_BYTES[usize::from(byte)]
 }
 
-fn is_name(byte: u8) -> bool {
+fn is_header_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_".contains(&byte)
 }
 
-fn is_value(byte: u8) -> bool {
+fn is_header_value_byte(byte: u8) -> bool {
     byte == b'\t' || byte == b' ' || byte.is_ascii_graphic()
 }
 

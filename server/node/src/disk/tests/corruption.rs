@@ -4,9 +4,9 @@ use super::*;
 use berth_replica::wal::{self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError};
 
 /// Writes five synced batches to one segment and returns their end offsets.
-fn five_batches(scratch: &Scratch) -> Vec<usize> {
+fn write_five_batches(scratch: &Scratch) -> Vec<usize> {
     let mut ends = Vec::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 1..=5 {
             persist(disk, entries(index..=index, 1));
             ends.push(SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap());
@@ -29,7 +29,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
 #[test]
 fn torn_final_write_is_discarded_at_any_offset() {
     let scratch = Scratch::new();
-    let ends = five_batches(&scratch);
+    let ends = write_five_batches(&scratch);
     let intact = fs::read(scratch.segment(1)).unwrap();
     for cut in ends[3]..ends[4] {
         let mut zeroed = intact.clone();
@@ -57,14 +57,14 @@ fn torn_final_write_is_discarded_at_any_offset() {
 fn tail_of_discarded_write_does_not_reappear() {
     let scratch = Scratch::new();
     let mut start = 0;
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
         start = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
         persist(disk, entries(2..=4, 1));
     });
     // The first page of the last write is lost, the others reached the disk.
-    flip(&scratch.segment(1), start + 3, 0);
-    scratch.fill(|disk| persist(disk, entries(2..=2, 1)));
+    flip_bit(&scratch.segment(1), start + 3, 0);
+    scratch.with_disk(|disk| persist(disk, entries(2..=2, 1)));
     assert_eq!(scratch.recovered().entries, entries(1..=2, 1));
 }
 
@@ -72,13 +72,13 @@ fn tail_of_discarded_write_does_not_reappear() {
 fn batches_are_atomic() {
     let scratch = Scratch::new();
     let mut end = 0;
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
         disk.persist(&batch(entries(2..=4, 2), Some(hard_state(2, 8, 2))))
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
-    flip(&scratch.segment(1), end - 1, 0);
+    flip_bit(&scratch.segment(1), end - 1, 0);
     let recovered = scratch.recovered();
     assert_eq!(recovered.entries, entries(1..=1, 1));
     assert_eq!(recovered.hard_state, HardState::default());
@@ -87,7 +87,7 @@ fn batches_are_atomic() {
 #[test]
 fn bit_flips_in_last_segment_never_fabricate_entries() {
     let scratch = Scratch::new();
-    let ends = five_batches(&scratch);
+    let ends = write_five_batches(&scratch);
     let intact = fs::read(scratch.segment(1)).unwrap();
     let written = entries(1..=5, 1);
     let (mut rejected, mut truncated) = (0, 0);
@@ -115,13 +115,13 @@ fn bit_flips_in_last_segment_never_fabricate_entries() {
 fn lost_committed_entries_are_detected() {
     let scratch = Scratch::new();
     let mut end = 0;
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.persist(&batch(entries(1..=2, 1), Some(hard_state(1, 1, 2))))
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
     // Simulate a disk that kept the commit index but lost the committed entries.
-    let seed = wal::seed(&fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
+    let seed = wal::checksum_seed(&fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
     let mut bytes = fs::read(scratch.segment(1)).unwrap();
     let mut out = Vec::new();
     let position = RecordPosition {
@@ -139,7 +139,7 @@ fn lost_committed_entries_are_detected() {
 #[test]
 fn corruption_in_older_segment_is_reported_with_offset() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 1..=90 {
             persist(disk, entries(index..=index, 1));
         }
@@ -178,7 +178,7 @@ fn corruption_in_older_segment_is_reported_with_offset() {
 #[test]
 fn open_fails_on_missing_files() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 1..=300 {
             persist(disk, entries(index..=index, 1));
         }
@@ -200,7 +200,7 @@ fn open_fails_on_missing_files() {
 #[test]
 fn corrupt_spare_segment_is_recreated() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
         wait_until("a spare segment", || scratch.segments() == [1, 2]);
     });
@@ -212,7 +212,7 @@ fn corrupt_spare_segment_is_recreated() {
         fs::write(scratch.segment(2), corrupted).unwrap();
         assert_eq!(scratch.recovered().entries, entries(1..=1, 1));
     }
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 2..=100 {
             persist(disk, entries(index..=index, 1));
         }
@@ -223,7 +223,7 @@ fn corrupt_spare_segment_is_recreated() {
 #[test]
 fn newer_versions_and_record_kinds_are_rejected() {
     let scratch = Scratch::new();
-    let ends = five_batches(&scratch);
+    let ends = write_five_batches(&scratch);
     let intact = fs::read(scratch.segment(1)).unwrap();
 
     let mut newer = intact.clone();
@@ -241,7 +241,7 @@ fn newer_versions_and_record_kinds_are_rejected() {
         let offset = ends[3];
         bytes[offset + field] = value;
         let position = u32::try_from(offset).unwrap().to_le_bytes();
-        let head = crc32c::crc32c_append(wal::seed(&bytes[..SEGMENT_HEADER_BYTES]), &position);
+        let head = crc32c::crc32c_append(wal::checksum_seed(&bytes[..SEGMENT_HEADER_BYTES]), &position);
         let crc = crc32c::crc32c_append(head, &bytes[offset + 4..offset + HEADER_BYTES]);
         bytes[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
         fs::write(scratch.segment(1), bytes).unwrap();
@@ -288,8 +288,8 @@ fn random_bytes_yield_no_entries() {
 
 #[test]
 fn well_formed_records_with_random_contents_do_not_panic() {
-    let header = wal::header(1, 42);
-    let seed = wal::seed(&header);
+    let header = wal::encode_segment_header(1, 42);
+    let seed = wal::checksum_seed(&header);
     for round in 0..2000 {
         let mut random = fastrand::Rng::with_seed(round);
         let mut bytes = header.to_vec();

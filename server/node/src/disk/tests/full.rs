@@ -18,7 +18,7 @@ impl SmallDisk {
         SmallDisk { scratch }
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_file_path(&self) -> PathBuf {
         self.scratch.0.join("filler")
     }
 
@@ -27,13 +27,13 @@ impl SmallDisk {
         let mut file = fs::File::options()
             .create(true)
             .append(true)
-            .open(self.filler())
+            .open(self.filler_file_path())
             .unwrap();
         while file.write_all(&[1; 4096]).is_ok() {}
     }
 
     fn free(&self) {
-        fs::remove_file(self.filler()).unwrap();
+        fs::remove_file(self.filler_file_path()).unwrap();
     }
 }
 
@@ -145,7 +145,7 @@ fn the_reserve_is_left_free() {
     let free_space = opened.disk.free_space();
     wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
     assert!(free_space.is_available());
-    fs::write(small.filler(), vec![1; 600 << 10]).unwrap();
+    fs::write(small.filler_file_path(), vec![1; 600 << 10]).unwrap();
     wait_until("disk reported full", || !free_space.is_available());
     small.free();
     wait_until("free space reported again", || free_space.is_available());
@@ -156,9 +156,9 @@ fn a_snapshot_that_does_not_fit_leaves_nothing_behind() {
     let small = SmallDisk::new(1024);
     let mut disk = small.scratch.open().disk;
     persist(&mut disk, entries(1..=9, 1));
-    let result = disk.snapshots().save(&mark(5, 1), &store(5));
+    let result = disk.snapshots().save(&snapshot_meta(5, 1), &store_with_keys(5));
     assert!(matches!(result, Err(DiskError::NoSpace { .. })), "{result:?}");
-    assert!(names(&small.scratch.data().join("snapshots")).is_empty());
+    assert!(file_names(&small.scratch.data().join("snapshots")).is_empty());
     drop(disk);
     assert!(small.scratch.recovered().snapshot.is_none());
 }

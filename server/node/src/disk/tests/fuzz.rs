@@ -26,7 +26,7 @@ fn entry_record(entry: &Entry) -> Record {
 }
 
 /// Sample batches for a segment: overwritten entries, a snapshot marker, hard states, and optionally a seal record.
-fn batches(sealed: bool) -> Vec<Vec<Record>> {
+fn sample_batches(sealed: bool) -> Vec<Vec<Record>> {
     let of = |entries: Vec<Entry>| entries.iter().map(entry_record).collect::<Vec<_>>();
     let mut batches = vec![vec![Record::hard_state(&hard_state(1, 2, 0))], of(entries(1..=3, 1))];
     batches.push(vec![
@@ -35,7 +35,7 @@ fn batches(sealed: bool) -> Vec<Vec<Record>> {
     ]);
     batches.push(of(entries(3..=5, 2)));
     batches.push(vec![
-        Record::snapshot(&mark(9, 3)),
+        Record::snapshot(&snapshot_meta(9, 3)),
         entry_record(&entry(10, 3, b"after the mark")),
     ]);
     batches.extend(sealed.then(|| vec![Record::seal()]));
@@ -44,8 +44,8 @@ fn batches(sealed: bool) -> Vec<Vec<Record>> {
 
 /// Encodes a segment as if each batch was synced before the next.
 fn encode_segment(salt: u64, batches: &[Vec<Record>], zeros: usize) -> Vec<u8> {
-    let mut bytes = wal::header(1, salt).to_vec();
-    let seed = wal::seed(&bytes);
+    let mut bytes = wal::encode_segment_header(1, salt).to_vec();
+    let seed = wal::checksum_seed(&bytes);
     for batch in batches {
         let synced = u32::try_from(bytes.len()).unwrap();
         for (number, record) in batch.iter().enumerate() {
@@ -80,7 +80,7 @@ fn scan(bytes: &[u8]) -> Result<(Vec<RecordContent>, Replay), WalError> {
 fn sample_segments() -> Vec<(Vec<u8>, Vec<RecordContent>)> {
     [(7, false, 64), (8, true, 0), (9, true, 40)]
         .map(|(salt, sealed, zeros)| {
-            let batches = batches(sealed);
+            let batches = sample_batches(sealed);
             let records = batches.iter().flatten().map(record_content).collect();
             (encode_segment(salt, &batches, zeros), records)
         })
@@ -147,9 +147,9 @@ fn fix_checksums(bytes: &mut [u8], seed: u32, at: usize, length: usize) {
 
 #[test]
 fn corrupt_records_with_valid_checksums_are_handled_safely() {
-    let batches = batches(false);
+    let batches = sample_batches(false);
     let intact = encode_segment(7, &batches, 64);
-    let seed = wal::seed(&intact[..SEGMENT_HEADER_BYTES]);
+    let seed = wal::checksum_seed(&intact[..SEGMENT_HEADER_BYTES]);
     let mut spans = Vec::new();
     let mut at = SEGMENT_HEADER_BYTES;
     for record in batches.iter().flatten() {
@@ -180,7 +180,7 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
         if let Ok((_, mut replay)) = scan(&input) {
             accepted += 1;
             assert!(replay.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index));
-            let snapshot = mark(rng.next() % 12, rng.next() % 4);
+            let snapshot = snapshot_meta(rng.next() % 12, rng.next() % 4);
             // The snapshot may or may not match the log; this only checks for panics.
             drop(replay.suffix_after(Some(&snapshot).filter(|_| rng.once_in(2))));
         }
@@ -230,7 +230,7 @@ fn corrupt_random_file(rng: &mut Noise, files: &[PathBuf]) -> (PathBuf, Vec<u8>)
 #[test]
 fn corrupt_directory_is_rejected_or_recovers_a_prefix() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 1..=60 {
             persist(disk, entries(index..=index, 1 + index / 30));
         }

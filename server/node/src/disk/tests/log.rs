@@ -34,7 +34,7 @@ fn the_directory_is_private_and_locked() {
 #[test]
 fn entries_and_hard_state_are_recovered() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.persist(&batch(entries(1..=3, 1), Some(hard_state(1, 5, 0))))
             .unwrap();
         persist(disk, entries(4..=4, 2));
@@ -57,7 +57,7 @@ fn entries_and_hard_state_are_recovered() {
 #[test]
 fn overwriting_entries_truncates_log_suffix() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=5, 1));
         persist(disk, entries(3..=4, 2));
         persist(disk, entries(5..=5, 3));
@@ -65,7 +65,7 @@ fn overwriting_entries_truncates_log_suffix() {
     });
     let expected = [entries(1..=2, 1), entries(3..=3, 2), entries(4..=4, 4)].concat();
     assert_eq!(scratch.recovered().entries, expected);
-    scratch.fill(|disk| persist(disk, entries(1..=1, 5)));
+    scratch.with_disk(|disk| persist(disk, entries(1..=1, 5)));
     assert_eq!(scratch.recovered().entries, entries(1..=1, 5));
 }
 
@@ -73,7 +73,7 @@ fn overwriting_entries_truncates_log_suffix() {
 fn log_spans_segments_and_restarts() {
     let scratch = Scratch::new();
     for run in 0..5 {
-        scratch.fill(|disk| {
+        scratch.with_disk(|disk| {
             for index in run * 40 + 1..=run * 40 + 40 {
                 let state = hard_state(run + 1, 3, index - 1);
                 disk.persist(&batch(entries(index..=index, run + 1), Some(state)))
@@ -94,7 +94,7 @@ fn log_spans_segments_and_restarts() {
 fn batches_and_entries_may_be_larger_than_a_segment() {
     let scratch = Scratch::new();
     let large = entry(201, 2, &[8; 10_000]);
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.persist(&batch(entries(1..=200, 1), Some(hard_state(1, 2, 150))))
             .unwrap();
         persist(disk, vec![large.clone()]);
@@ -111,7 +111,7 @@ fn batches_and_entries_may_be_larger_than_a_segment() {
     assert_eq!(recovered.entries[200], large);
     assert_eq!(recovered.entries[300].data[..], [9; 5000]);
     assert_eq!(recovered.hard_state, hard_state(2, 0, 200));
-    scratch.fill(|disk| persist(disk, entries(311..=311, 2)));
+    scratch.with_disk(|disk| persist(disk, entries(311..=311, 2)));
     assert_eq!(scratch.recovered().entries.len(), 311);
 }
 

@@ -16,13 +16,13 @@ fn received_snapshot(mark: SnapshotMeta, store: Store, entries: Vec<Entry>, stat
 }
 
 /// Writes 300 entries across many segments, snapshots at 100 and 200, and compacts as far as allowed.
-fn two_snapshots(scratch: &Scratch) {
-    scratch.fill(|disk| {
+fn write_log_with_two_snapshots(scratch: &Scratch) {
+    scratch.with_disk(|disk| {
         for index in 1..=300 {
             disk.persist(&batch(entries(index..=index, 1), Some(hard_state(1, 1, index - 1))))
                 .unwrap();
             if index == 100 || index == 200 {
-                save(disk, &mark(index, 1), &store(index));
+                save(disk, &snapshot_meta(index, 1), &store_with_keys(index));
                 disk.compact(index).unwrap();
             }
             let first = scratch.segments()[0];
@@ -34,23 +34,23 @@ fn two_snapshots(scratch: &Scratch) {
 }
 
 fn corrupt_database(scratch: &Scratch, index: u64) {
-    flip(&scratch.snapshot(index, 1).join("image/db"), 300, 4);
+    flip_bit(&scratch.snapshot(index, 1).join("image/db"), 300, 4);
 }
 
 fn check_snapshot(recovered: &Recovered, index: u64) {
     let (found, snapshot) = recovered.snapshot.as_ref().unwrap();
-    assert_eq!(*found, mark(index, 1));
-    assert_eq!(snapshot.digest(), store(index).digest());
+    assert_eq!(*found, snapshot_meta(index, 1));
+    assert_eq!(snapshot.digest(), store_with_keys(index).digest());
 }
 
 #[test]
 fn snapshot_is_recovered_with_later_entries() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.persist(&batch(entries(1..=10, 1), Some(hard_state(1, 4, 9))))
             .unwrap();
-        save(disk, &mark(6, 1), &store(6));
-        save(disk, &mark(6, 1), &store(6));
+        save(disk, &snapshot_meta(6, 1), &store_with_keys(6));
+        save(disk, &snapshot_meta(6, 1), &store_with_keys(6));
     });
     for _ in 0..3 {
         let recovered = scratch.recovered();
@@ -63,18 +63,18 @@ fn snapshot_is_recovered_with_later_entries() {
 #[test]
 fn large_and_empty_snapshots_are_recovered() {
     let scratch = Scratch::new();
-    let mut large = store(2000);
+    let mut large = store_with_keys(2000);
     // Together with their events, these values make the snapshot too large to verify by restoring it.
     for number in 0..5 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
     }
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
-        save(disk, &mark(1, 1), &Store::new());
+        save(disk, &snapshot_meta(1, 1), &Store::new());
     });
     assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), Store::new().digest());
-    scratch.fill(|disk| save(disk, &mark(9, 1), &large));
+    scratch.with_disk(|disk| save(disk, &snapshot_meta(9, 1), &large));
     assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), large.digest());
 }
 
@@ -87,26 +87,26 @@ fn very_large_state_uses_file_format_without_v3() {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
     }
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
-        save(disk, &mark(9, 1), &large);
+        save(disk, &snapshot_meta(9, 1), &large);
     });
-    assert_eq!(names(&scratch.snapshot(9, 1).join("image")), ["chunks"]);
+    assert_eq!(file_names(&scratch.snapshot(9, 1).join("image")), ["chunks"]);
     let (found, state) = scratch.recovered().snapshot.unwrap();
-    assert_eq!((found, state.digest()), (mark(9, 1), large.digest()));
+    assert_eq!((found, state.digest()), (snapshot_meta(9, 1), large.digest()));
 }
 
 #[test]
 fn newest_two_snapshots_are_kept() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
         for index in [2, 5, 3, 8] {
-            save(disk, &mark(index, 1), &store(index));
+            save(disk, &snapshot_meta(index, 1), &store_with_keys(index));
         }
     });
     let kept = [8, 5].map(|index| format!("{index:016x}-{:016x}", 1));
-    let mut names = names(&scratch.data().join("snapshots"));
+    let mut names = file_names(&scratch.data().join("snapshots"));
     names.reverse();
     assert_eq!(names, kept);
 }
@@ -114,7 +114,7 @@ fn newest_two_snapshots_are_kept() {
 #[test]
 fn compaction_keeps_entries_needed_by_older_snapshot() {
     let scratch = Scratch::new();
-    two_snapshots(&scratch);
+    write_log_with_two_snapshots(&scratch);
     let first = scratch.segments()[0];
     assert!(first > 2, "{:?}", scratch.segments());
     let recovered = scratch.recovered();
@@ -129,8 +129,8 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
         assert_eq!(recovered.entries, entries(101..=300, 1));
     }
     // The corrupt snapshot no longer counts toward retention, so the valid one survives the next save.
-    scratch.fill(|disk| {
-        save(disk, &mark(300, 1), &store(300));
+    scratch.with_disk(|disk| {
+        save(disk, &snapshot_meta(300, 1), &store_with_keys(300));
         disk.compact(300).unwrap();
     });
     corrupt_database(&scratch, 300);
@@ -141,16 +141,16 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
 #[test]
 fn compaction_goes_no_further_than_the_replica_allows() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         for index in 1..=200 {
             persist(disk, entries(index..=index, 1));
         }
-        save(disk, &mark(150, 1), &store(150));
-        save(disk, &mark(200, 1), &store(200));
+        save(disk, &snapshot_meta(150, 1), &store_with_keys(150));
+        save(disk, &snapshot_meta(200, 1), &store_with_keys(200));
         disk.compact(20).unwrap();
     });
     assert_eq!(scratch.segments()[0], 1);
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.compact(80).unwrap();
         wait_until("the first segment is gone", || scratch.segments()[0] > 1);
     });
@@ -160,7 +160,7 @@ fn compaction_goes_no_further_than_the_replica_allows() {
 #[test]
 fn compacted_log_without_valid_snapshot_is_rejected() {
     let scratch = Scratch::new();
-    two_snapshots(&scratch);
+    write_log_with_two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
     corrupt_database(&scratch, 100);
     for _ in 0..2 {
@@ -176,9 +176,9 @@ fn compacted_log_without_valid_snapshot_is_rejected() {
 #[test]
 fn complete_log_recovers_without_snapshot() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
-        save(disk, &mark(5, 1), &store(5));
+        save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
     fs::write(scratch.snapshot(5, 1).join("manifest"), b"").unwrap();
     let recovered = scratch.recovered();
@@ -189,38 +189,41 @@ fn complete_log_recovers_without_snapshot() {
 #[test]
 fn corruption_anywhere_in_snapshot_is_detected() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=60, 1));
-        save(disk, &mark(50, 1), &store(50));
+        save(disk, &snapshot_meta(50, 1), &store_with_keys(50));
     });
     drop(scratch.open());
     let throttle = crate::disk::IoThrottle::new(std::sync::Arc::default());
     let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots"), throttle).unwrap();
     let snapshot = scratch.snapshot(50, 1);
-    let inside = names(&snapshot.join("image"));
+    let inside = file_names(&snapshot.join("image"));
     let paths = inside.iter().map(|name| snapshot.join("image").join(name));
     let paths = paths.filter(|path| path.is_file());
     for path in paths.chain(["manifest", "level"].map(|name| snapshot.join(name))) {
         let length = fs::metadata(&path).unwrap().len();
         let length = usize::try_from(length).unwrap();
         for offset in (0..length).step_by((length / 64).max(1)) {
-            flip(&path, offset, 2);
+            flip_bit(&path, offset, 2);
             assert!(snapshots.load((50, 1)).is_err(), "{} at {offset}", path.display());
-            flip(&path, offset, 2);
+            flip_bit(&path, offset, 2);
         }
         let intact = fs::read(&path).unwrap();
         fs::write(&path, &intact[..length - 1]).unwrap();
         assert!(snapshots.load((50, 1)).is_err(), "{} cut", path.display());
         fs::write(&path, intact).unwrap();
     }
-    assert_eq!(snapshots.load((50, 1)).unwrap().1.digest(), store(50).digest());
+    assert_eq!(
+        snapshots.load((50, 1)).unwrap().1.digest(),
+        store_with_keys(50).digest()
+    );
     // Older releases write no `level` file.
     fs::remove_file(snapshot.join("level")).unwrap();
     assert_eq!(
         snapshots.load((50, 1)).unwrap().0,
         SnapshotMeta {
             level: 0,
-            ..mark(50, 1)
+            ..snapshot_meta(50, 1)
         }
     );
 }
@@ -228,9 +231,9 @@ fn corruption_anywhere_in_snapshot_is_detected() {
 #[test]
 fn leftover_temporary_files_are_removed() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
-        save(disk, &mark(5, 1), &store(5));
+        save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
     let temp_dir = scratch.snapshot(9, 1).with_extension("tmp");
     fs::create_dir_all(temp_dir.join("image")).unwrap();
@@ -245,9 +248,9 @@ fn leftover_temporary_files_are_removed() {
 #[test]
 fn snapshot_with_newer_format_is_rejected() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
-        save(disk, &mark(5, 1), &store(5));
+        save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
     let manifest = scratch.snapshot(5, 1).join("manifest");
     let text = fs::read_to_string(&manifest).unwrap();
@@ -259,11 +262,11 @@ fn snapshot_with_newer_format_is_rejected() {
 #[test]
 fn received_snapshot_supersedes_earlier_log() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=8, 1));
         disk.persist(&received_snapshot(
-            mark(100, 1),
-            store(100),
+            snapshot_meta(100, 1),
+            store_with_keys(100),
             Vec::new(),
             hard_state(3, 2, 100),
         ))
@@ -283,11 +286,11 @@ fn received_snapshot_supersedes_earlier_log() {
 #[test]
 fn received_snapshot_discards_old_entries_after_its_index() {
     let scratch = Scratch::new();
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         persist(disk, entries(1..=8, 0));
         disk.persist(&received_snapshot(
-            mark(5, 1),
-            store(5),
+            snapshot_meta(5, 1),
+            store_with_keys(5),
             entries(6..=6, 1),
             hard_state(1, 2, 5),
         ))
@@ -304,10 +307,10 @@ fn snapshot_without_wal_marker_is_used() {
     // case and conflicts with it in the other.
     for (last, term) in [(3, 1), (8, 0)] {
         let scratch = Scratch::new();
-        scratch.fill(|disk| {
+        scratch.with_disk(|disk| {
             disk.persist(&batch(entries(1..=last, term), Some(hard_state(term, 2, 1))))
                 .unwrap();
-            save(disk, &mark(5, 1), &store(5));
+            save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
         });
         let mut opened = scratch.open();
         check_snapshot(&opened.recovered, 5);
@@ -334,7 +337,9 @@ fn snapshots_are_saved_while_the_log_is_written() {
     let snapshots = disk.snapshots();
     let saver = std::thread::spawn(move || {
         for index in 1..=5 {
-            snapshots.save(&mark(index, 1), &store(index)).unwrap();
+            snapshots
+                .save(&snapshot_meta(index, 1), &store_with_keys(index))
+                .unwrap();
         }
     });
     for index in 2..=200 {
@@ -353,17 +358,17 @@ fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
     let scratch = Scratch::new();
     let with_v3 = SnapshotMeta {
         level: berth_store::V3_LEVEL,
-        ..mark(2_000, 1)
+        ..snapshot_meta(2_000, 1)
     };
-    scratch.fill(|disk| {
+    scratch.with_disk(|disk| {
         disk.persist(&batch(entries(1..=2_000, 1), Some(hard_state(1, 1, 2_000))))
             .unwrap();
-        save(disk, &mark(100, 1), &store(100));
-        save(disk, &with_v3, &store(2_000));
+        save(disk, &snapshot_meta(100, 1), &store_with_keys(100));
+        save(disk, &with_v3, &store_with_keys(2_000));
     });
     let (found, state) = scratch.open().recovered.snapshot.unwrap();
-    assert_eq!((found, state.digest()), (with_v3, store(2_000).digest()));
-    flip(&scratch.snapshot(2_000, 1).join("image/chunks"), 9_000, 4);
+    assert_eq!((found, state.digest()), (with_v3, store_with_keys(2_000).digest()));
+    flip_bit(&scratch.snapshot(2_000, 1).join("image/chunks"), 9_000, 4);
     check_snapshot(&scratch.open().recovered, 100);
 }
 
@@ -371,13 +376,13 @@ fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
 /// about one in eight when reading them.
 fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
     for keys in (20..70).step_by(2) {
-        let (scratch, mut state) = (Scratch::new(), store(20 + keys));
+        let (scratch, mut state) = (Scratch::new(), store_with_keys(20 + keys));
         for number in 0..keys {
             let put = Put::file(Key::parse(format!("/l{number}")).unwrap(), vec![3; 3000]);
             state.apply(&Kind::Set(put).into()).unwrap();
         }
-        let snapshot = received_snapshot(mark(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
-        scratch.fill(|disk| disk.persist(&snapshot).unwrap());
+        let snapshot = received_snapshot(snapshot_meta(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
+        scratch.with_disk(|disk| disk.persist(&snapshot).unwrap());
         check(&scratch, &scratch.snapshot(9, 1).join("image"), &state);
     }
 }
@@ -385,12 +390,17 @@ fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
 #[test]
 fn loading_a_snapshot_changes_none_of_its_files() {
     with_many_snapshots(|scratch, database_dir, state| {
-        let contents = || (names(database_dir), std::fs::read(database_dir.join("db")).unwrap());
+        let contents = || {
+            (
+                file_names(database_dir),
+                std::fs::read(database_dir.join("db")).unwrap(),
+            )
+        };
         let before = contents();
         assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), state.digest());
         assert!(contents() == before);
         assert_eq!(
-            names(&scratch.data().join("snapshots")).len(),
+            file_names(&scratch.data().join("snapshots")).len(),
             1,
             "the temporary copy was not removed"
         );
@@ -401,12 +411,12 @@ fn loading_a_snapshot_changes_none_of_its_files() {
 fn snapshot_rewritten_by_older_release_is_last_resort() {
     let rewritten = std::cell::Cell::new(0);
     with_many_snapshots(|scratch, database_dir, state| {
-        let before = names(database_dir);
+        let before = file_names(database_dir);
         let config = sled::Config::new().path(database_dir).flush_every_ms(None);
         assert!(config.open().unwrap().iter().count() > 0);
         // sled's threads may write until they release its lock.
         std::fs::File::open(database_dir.join("db")).unwrap().lock().unwrap();
-        let is_rewritten = names(database_dir) != before;
+        let is_rewritten = file_names(database_dir) != before;
         rewritten.set(rewritten.get() + usize::from(is_rewritten));
         let opened = scratch.open();
         assert_eq!(opened.recovered.snapshot.unwrap().1.digest(), state.digest());
@@ -418,11 +428,13 @@ fn snapshot_rewritten_by_older_release_is_last_resort() {
 #[test]
 fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     let scratch = Scratch::new();
-    two_snapshots(&scratch);
+    write_log_with_two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
     // Simulate the state after a restart: sled's new page table was not in the manifest and has been removed.
     let database_dir = scratch.snapshot(100, 1).join("image");
-    let table = names(&database_dir).into_iter().find(|name| name.starts_with("snap."));
+    let table = file_names(&database_dir)
+        .into_iter()
+        .find(|name| name.starts_with("snap."));
     std::fs::remove_file(database_dir.join(table.unwrap())).unwrap();
     let recovered = scratch.recovered();
     check_snapshot(&recovered, 100);

@@ -6,11 +6,11 @@ use crate::disk::throttle::{HeldFiles, IoThrottle};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-const LARGE: u64 = 5 << 20;
+const LARGE_FILE_BYTES: u64 = 5 << 20;
 
 fn large_file(path: &Path) -> fs::File {
     let file = files::create(path).unwrap();
-    files::write_zeros(&file, path, 0, LARGE).unwrap();
+    files::write_zeros(&file, path, 0, LARGE_FILE_BYTES).unwrap();
     file
 }
 
@@ -21,11 +21,11 @@ fn segment_is_fully_allocated_and_zeroed_even_when_urgent() {
         let path = scratch.0.join("segment");
         let file = files::create(&path).unwrap();
         throttle.set_awaited(is_awaited);
-        throttle.write_zeros(&file, &path, 0, LARGE).unwrap();
+        throttle.write_zeros(&file, &path, 0, LARGE_FILE_BYTES).unwrap();
         let bytes = fs::read(&path).unwrap();
-        assert!(bytes.len() as u64 == LARGE && berth_replica::wal::is_blank(&bytes));
+        assert!(bytes.len() as u64 == LARGE_FILE_BYTES && berth_replica::wal::is_blank(&bytes));
         assert!(
-            file.metadata().unwrap().blocks() * 512 >= LARGE,
+            file.metadata().unwrap().blocks() * 512 >= LARGE_FILE_BYTES,
             "the segment is sparse"
         );
     }
@@ -58,5 +58,5 @@ fn unlinked_files_are_truncated_but_hard_linked_files_stay_intact() {
     fs::remove_dir_all(&dir).unwrap();
     IoThrottle::new(Arc::default()).free(held);
     let lengths = [single, linked].map(|file| file.metadata().unwrap().len());
-    assert_eq!(lengths, [1 << 20, LARGE]);
+    assert_eq!(lengths, [1 << 20, LARGE_FILE_BYTES]);
 }

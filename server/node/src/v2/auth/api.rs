@@ -3,7 +3,7 @@
 use super::documents::{self, Document, InvalidJson};
 use super::require_root;
 use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
-use crate::api::error::{KeysError, RouteError, allow, request_error};
+use crate::api::error::{KeysError, RouteError, request_error, require_method};
 use crate::api::{App, X_ETCD_CLUSTER_ID};
 use crate::budget::{Account, ConnectionClass, Reservation};
 use crate::http::path;
@@ -27,8 +27,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The list repeats a role for each of its users, so the limit on stored users and roles does not bound it.
 const MAX_USER_LIST_BYTES: usize = 16 << 20;
 
-const USERS: &[u8] = b"/v2/auth/users";
-const ROLES: &[u8] = b"/v2/auth/roles";
+const USERS_PATH: &[u8] = b"/v2/auth/users";
+const ROLES_PATH: &[u8] = b"/v2/auth/roles";
 
 /// A status code and optional JSON body.
 struct Reply {
@@ -60,22 +60,22 @@ enum Target {
 
 /// Handles `/v2/auth/users` and `/v2/auth/users/{name}`.
 pub(crate) async fn users(State(app): State<Arc<App>>, request: Request) -> Response {
-    serve(&app, request, USERS, user).await
+    serve(&app, request, USERS_PATH, handle_user).await
 }
 
 /// Handles `/v2/auth/roles` and `/v2/auth/roles/{name}`.
 pub(crate) async fn roles(State(app): State<Arc<App>>, request: Request) -> Response {
-    serve(&app, request, ROLES, role).await
+    serve(&app, request, ROLES_PATH, handle_role).await
 }
 
 /// Handles `/v2/auth/enable`. GET needs no credentials.
 pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Response {
-    if let Err(error) = allow(request.method(), "GET,PUT,DELETE") {
+    if let Err(error) = require_method(request.method(), "GET,PUT,DELETE") {
         return error_response(&app, error, false);
     }
     if *request.method() == Method::GET {
         let enabled = app.handle.published().view.auth().is_enabled();
-        return finish(
+        return build_response(
             &app,
             Ok(Reply::with_document(Document::enabled(enabled))),
             Reservation::Free,
@@ -89,7 +89,7 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
         Method::PUT => AuthChange::Enable,
         _ => AuthChange::Disable,
     };
-    finish(&app, apply_change(&app, change).await, Reservation::Free)
+    build_response(&app, apply_change(&app, change).await, Reservation::Free)
 }
 
 /// Common handling for users and roles: validates the path and method, then the credentials, then the body.
@@ -97,13 +97,13 @@ async fn serve<F>(app: &App, request: Request, prefix: &[u8], handler: F) -> Res
 where
     F: AsyncFnOnce(&App, String, Request) -> Result<Reply, RouteError>,
 {
-    let target = match target(&request, prefix) {
+    let target = match parse_target(&request, prefix) {
         Ok(target) => target,
         Err(error) => return error_response(app, error, false),
     };
     let allowed = match target {
-        Target::All => allow(request.method(), "GET"),
-        Target::One(_) => allow(request.method(), "GET,PUT,DELETE"),
+        Target::All => require_method(request.method(), "GET"),
+        Target::One(_) => require_method(request.method(), "GET,PUT,DELETE"),
     };
     if let Err(error) = allowed {
         return error_response(app, error, false);
@@ -122,7 +122,7 @@ where
     };
     let reply = match target {
         Target::One(name) => handler(app, name, request).await,
-        Target::All if prefix == USERS => all_users(app.handle.published().view.auth()),
+        Target::All if prefix == USERS_PATH => all_users(app.handle.published().view.auth()),
         Target::All => {
             let published = app.handle.published();
             let roles: Vec<Role> = published
@@ -146,10 +146,10 @@ where
         ) => account.reserve(document.len()).await,
         (None, _) => Reservation::Free,
     };
-    finish(app, reply, reservation)
+    build_response(app, reply, reservation)
 }
 
-fn target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
+fn parse_target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
     let path::ParsedPath::Clean(path) = path::parse(request.uri().path()) else {
         return Err(RouteError::NotFound);
     };
@@ -180,13 +180,13 @@ fn all_users(auth: &Auth) -> Result<Reply, RouteError> {
         ))
 }
 
-async fn user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn handle_user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     match *request.method() {
         Method::GET => {
             let published = app.handle.published();
             let auth = published.view.auth();
             let Some(user) = auth.effective_user(&name) else {
-                return Err(missing(&format!("auth: User {name} does not exist.")));
+                return Err(not_found_error(&format!("auth: User {name} does not exist.")));
             };
             Ok(Reply::with_document(Document::user(&name, &roles_of(auth, &user)?)))
         }
@@ -205,13 +205,13 @@ fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
     distinct_roles(user)
         .map(|name| {
             let role = auth.role(name).map(Cow::into_owned);
-            role.ok_or_else(|| missing(&format!("auth: Role {name} does not exist.")))
+            role.ok_or_else(|| not_found_error(&format!("auth: Role {name} does not exist.")))
         })
         .collect()
 }
 
 async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
-    let requested = documents::user_request(&body(request).await?)?;
+    let requested = documents::parse_user_request(&read_body(request).await?)?;
     if requested.user != name {
         return Err(RouteError::InvalidAuthRequest(
             "User JSON name does not match the name in the URL",
@@ -256,13 +256,13 @@ async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Ro
     apply_change(app, change).await
 }
 
-async fn role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn handle_role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
     match *request.method() {
         Method::GET => {
             let published = app.handle.published();
             match published.view.auth().role(&name) {
                 Some(role) => Ok(Reply::with_document(Document::role(&role))),
-                None => Err(missing(&format!("auth: Role {name} does not exist."))),
+                None => Err(not_found_error(&format!("auth: Role {name} does not exist."))),
             }
         }
         Method::PUT => put_role(app, name, request).await,
@@ -271,7 +271,7 @@ async fn role(app: &App, name: String, request: Request) -> Result<Reply, RouteE
 }
 
 async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
-    let requested = documents::role_request(&body(request).await?)?;
+    let requested = documents::parse_role_request(&read_body(request).await?)?;
     if requested.role != name {
         return Err(RouteError::InvalidAuthRequest(
             "Role JSON name does not match the name in the URL",
@@ -323,7 +323,7 @@ async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError
 }
 
 /// Reads the request body, ignoring `Content-Type`.
-async fn body(request: Request) -> Result<Bytes, RouteError> {
+async fn read_body(request: Request) -> Result<Bytes, RouteError> {
     let read = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES);
     match tokio::time::timeout(BODY_TIMEOUT, read).await {
         Ok(Ok(body)) => Ok(body),
@@ -338,11 +338,11 @@ impl From<InvalidJson> for RouteError {
     }
 }
 
-fn missing(text: &str) -> RouteError {
+fn not_found_error(text: &str) -> RouteError {
     RouteError::Failed(request_error(code::AUTH_NOT_FOUND, text).into())
 }
 
-fn finish(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation) -> Response {
+fn build_response(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation) -> Response {
     let reply = match reply {
         Ok(reply) => reply,
         Err(error) => return error_response(app, error, true),

@@ -27,24 +27,24 @@ pub(super) struct RoleRequest {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct InvalidJson;
 
-pub(super) fn user_request(body: &[u8]) -> Result<UserRequest, InvalidJson> {
+pub(super) fn parse_user_request(body: &[u8]) -> Result<UserRequest, InvalidJson> {
     let fields = first_document(body)?;
     Ok(UserRequest {
-        user: text(&fields, "user")?,
-        password: text(&fields, "password")?,
-        roles: list(&fields, "roles")?.unwrap_or_default(),
-        grant: list(&fields, "grant")?.unwrap_or_default(),
-        revoke: list(&fields, "revoke")?.unwrap_or_default(),
+        user: string_field(&fields, "user")?,
+        password: string_field(&fields, "password")?,
+        roles: string_list_field(&fields, "roles")?.unwrap_or_default(),
+        grant: string_list_field(&fields, "grant")?.unwrap_or_default(),
+        revoke: string_list_field(&fields, "revoke")?.unwrap_or_default(),
     })
 }
 
-pub(super) fn role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson> {
+pub(super) fn parse_role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson> {
     let fields = first_document(body)?;
     Ok(RoleRequest {
-        role: text(&fields, "role")?,
-        permissions: permissions(&fields, "permissions")?.unwrap_or_default(),
-        grant: permissions(&fields, "grant")?,
-        revoke: permissions(&fields, "revoke")?,
+        role: string_field(&fields, "role")?,
+        permissions: permissions_field(&fields, "permissions")?.unwrap_or_default(),
+        grant: permissions_field(&fields, "grant")?,
+        revoke: permissions_field(&fields, "revoke")?,
     })
 }
 
@@ -66,14 +66,14 @@ fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     value.filter(|value| !value.is_null())
 }
 
-fn text(fields: &Map<String, Value>, name: &str) -> Result<String, InvalidJson> {
+fn string_field(fields: &Map<String, Value>, name: &str) -> Result<String, InvalidJson> {
     match field(fields, name) {
         None => Ok(String::new()),
         Some(value) => value.as_str().map(str::to_owned).ok_or(InvalidJson),
     }
 }
 
-fn list(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, InvalidJson> {
+fn string_list_field(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, InvalidJson> {
     let Some(value) = field(fields, name) else {
         return Ok(None);
     };
@@ -84,7 +84,7 @@ fn list(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, 
     texts.collect::<Result<_, _>>().map(Some)
 }
 
-fn permissions(fields: &Map<String, Value>, name: &str) -> Result<Option<Permissions>, InvalidJson> {
+fn permissions_field(fields: &Map<String, Value>, name: &str) -> Result<Option<Permissions>, InvalidJson> {
     let Some(value) = field(fields, name) else {
         return Ok(None);
     };
@@ -94,8 +94,8 @@ fn permissions(fields: &Map<String, Value>, name: &str) -> Result<Option<Permiss
     };
     let lists = value.as_object().ok_or(InvalidJson)?;
     Ok(Some(Permissions {
-        read: list(lists, "read")?,
-        write: list(lists, "write")?,
+        read: string_list_field(lists, "read")?,
+        write: string_list_field(lists, "write")?,
     }))
 }
 
@@ -106,7 +106,7 @@ impl Document {
     /// The response to a user change, listing roles by name only.
     pub(super) fn changed_user(user: &User) -> Document {
         let mut out = b"{\"user\":".to_vec();
-        json::text(&mut out, user.name.as_bytes());
+        json::write_string(&mut out, user.name.as_bytes());
         out.extend_from_slice(b",\"roles\":");
         write_list(&mut out, user.roles.as_deref());
         Document::close_object(out)
@@ -170,7 +170,7 @@ impl Document {
 
 fn write_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
     out.extend_from_slice(b"{\"user\":");
-    json::text(out, name.as_bytes());
+    json::write_string(out, name.as_bytes());
     if !roles.is_empty() {
         out.extend_from_slice(b",\"roles\":");
         write_all(out, roles, write_role);
@@ -180,7 +180,7 @@ fn write_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
 
 fn write_role(out: &mut Vec<u8>, role: &Role) {
     out.extend_from_slice(b"{\"role\":");
-    json::text(out, role.name.as_bytes());
+    json::write_string(out, role.name.as_bytes());
     out.extend_from_slice(b",\"permissions\":{\"kv\":{\"read\":");
     write_list(out, role.permissions.read.as_deref());
     out.extend_from_slice(b",\"write\":");
@@ -192,7 +192,7 @@ fn write_role(out: &mut Vec<u8>, role: &Role) {
 fn write_list(out: &mut Vec<u8>, list: Option<&[String]>) {
     match list {
         Some([]) => out.extend_from_slice(b"[]"),
-        Some(list) => write_all(out, list, |out, text| json::text(out, text.as_bytes())),
+        Some(list) => write_all(out, list, |out, text| json::write_string(out, text.as_bytes())),
         None => out.extend_from_slice(b"null"),
     }
 }

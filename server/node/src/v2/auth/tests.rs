@@ -1,6 +1,6 @@
 //! Example-based and fuzz tests for auth JSON and credentials.
 
-use super::documents::{Document, RoleRequest, UserRequest, role_request, user_request};
+use super::documents::{Document, RoleRequest, UserRequest, parse_role_request, parse_user_request};
 use crate::api::auth::basic::{BasicAuth, read};
 use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
 use berth_store::{Permissions, Role, User};
@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 #[test]
 fn json_decoding_matches_go() {
-    let user = |text: &str| user_request(text.as_bytes());
+    let user = |text: &str| parse_user_request(text.as_bytes());
     let named = |name: &str| UserRequest {
         user: name.to_owned(),
         ..UserRequest::default()
@@ -34,7 +34,7 @@ fn json_decoding_matches_go() {
     ] {
         assert!(user(bad).is_err(), "{bad}");
     }
-    let role = |text: &str| role_request(text.as_bytes());
+    let role = |text: &str| parse_role_request(text.as_bytes());
     let request = role(r#"{"role":"r","grant":{"KV":{"Read":["/a"]}},"revoke":{}}"#);
     let grant = Permissions {
         read: Some(vec!["/a".to_owned()]),
@@ -117,8 +117,8 @@ fn mutated_json_and_credentials_do_not_panic() {
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
         let _report_on_panic = Naming { round, input: &input };
-        users += u64::from(user_request(&input).is_ok());
-        roles += u64::from(role_request(&input).is_ok());
+        users += u64::from(parse_user_request(&input).is_ok());
+        roles += u64::from(parse_role_request(&input).is_ok());
         if let Ok(value) = HeaderValue::from_bytes(&input) {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value);

@@ -251,7 +251,7 @@ impl<'a> Queue<'a> {
             .ok_or(AdmissionError::Stopped)??
             .ok_or(AdmissionError::Stopped)?;
         let entry = guard.key.clone().and_then(|key| {
-            let index = index_of(&key)?;
+            let index = parse_entry_index(&key)?;
             Some(QueueEntry { key, index, value })
         });
         Ok((entry.ok_or(AdmissionError::Stopped)?, guard))
@@ -329,7 +329,7 @@ impl<'a> Queue<'a> {
             Err(error) => return Err(error),
         };
         let entry = |node: berth_store::NodeView| {
-            let index = index_of(&node.key)?;
+            let index = parse_entry_index(&node.key)?;
             Some(QueueEntry {
                 index,
                 value: node.value?,
@@ -341,7 +341,7 @@ impl<'a> Queue<'a> {
 }
 
 /// Parses the index from an in-order key's name.
-fn index_of(key: &Key) -> Option<u64> {
+fn parse_entry_index(key: &Key) -> Option<u64> {
     let name = str::from_utf8(key.name()).ok()?;
     (name.len() == NAME_DIGITS).then(|| name.parse().ok())?
 }

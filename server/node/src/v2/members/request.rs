@@ -62,7 +62,7 @@ fn field<'a>(document: &'a Value, name: &str) -> Option<&'a Value> {
     fields.get(name).or_else(|| like().map(|(_, value)| value))
 }
 
-fn kind(value: &Value) -> &'static str {
+fn json_type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",
@@ -80,7 +80,7 @@ fn parse_leader(document: &[u8]) -> Result<Option<String>, String> {
         Some(Value::String(id)) if id.is_empty() => Ok(None),
         Some(Value::String(id)) => Ok(Some(id.clone())),
         Some(other @ (Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_))) => {
-            Err(format!("id must be a string, not {}", kind(other)))
+            Err(format!("id must be a string, not {}", json_type_name(other)))
         }
     }
 }
@@ -90,11 +90,11 @@ fn parse_urls(document: &[u8]) -> Result<Vec<String>, String> {
     if !document.is_object() && !document.is_null() {
         return Err(format!(
             "json: cannot unmarshal {} into Go value of type struct {{ PeerURLs []string \"json:\\\"peerURLs\\\"\" }}",
-            kind(&document)
+            json_type_name(&document)
         ));
     }
     let type_error = |value: &Value, wanted| {
-        let found = kind(value);
+        let found = json_type_name(value);
         format!("json: cannot unmarshal {found} into Go struct field .peerURLs of type {wanted}")
     };
     let list = match field(&document, "peerURLs") {

@@ -93,9 +93,9 @@ impl Scanner {
                 Ok(())
             }
             ScanState::ValueOrEnd if byte == b']' => self.end_value(byte),
-            ScanState::Value | ScanState::ValueOrEnd => self.value(byte),
+            ScanState::Value | ScanState::ValueOrEnd => self.scan_value_start(byte),
             ScanState::NameOrEnd if byte == b'}' => {
-                self.replace(ParseContext::Member);
+                self.replace_context(ParseContext::Member);
                 self.end_value(byte)
             }
             ScanState::Name | ScanState::NameOrEnd if byte == b'"' => self.transition(ScanState::Text),
@@ -104,7 +104,7 @@ impl Scanner {
             }
             ScanState::EndValue => self.end_value(byte),
             ScanState::EndTop => invalid_character(byte, "after top-level value"),
-            ScanState::Text | ScanState::Escape | ScanState::Hex(_) => self.text(byte),
+            ScanState::Text | ScanState::Escape | ScanState::Hex(_) => self.scan_string(byte),
             ScanState::Minus
             | ScanState::Integer
             | ScanState::Zero
@@ -112,7 +112,7 @@ impl Scanner {
             | ScanState::Fraction
             | ScanState::Exponent
             | ScanState::ExponentSign
-            | ScanState::ExponentDigits => self.number(byte),
+            | ScanState::ExponentDigits => self.scan_number(byte),
             ScanState::Literal(literal, at) => match literal.as_bytes().get(at) {
                 Some(expected) if *expected == byte && at + 1 == literal.len() => self.transition(ScanState::EndValue),
                 Some(expected) if *expected == byte => self.transition(ScanState::Literal(literal, at + 1)),
@@ -129,7 +129,7 @@ impl Scanner {
         Ok(())
     }
 
-    fn enter(&mut self, within: ParseContext, step: ScanState) -> Result<(), String> {
+    fn push_context(&mut self, within: ParseContext, step: ScanState) -> Result<(), String> {
         self.stack.push(within);
         if self.stack.len() > MAX_DEPTH {
             return Err("exceeded max depth".to_owned());
@@ -137,16 +137,16 @@ impl Scanner {
         self.transition(step)
     }
 
-    fn replace(&mut self, within: ParseContext) {
+    fn replace_context(&mut self, within: ParseContext) {
         if let Some(last) = self.stack.last_mut() {
             let _ = mem::replace(last, within);
         }
     }
 
-    fn value(&mut self, byte: u8) -> Result<(), String> {
+    fn scan_value_start(&mut self, byte: u8) -> Result<(), String> {
         match byte {
-            b'{' => self.enter(ParseContext::Name, ScanState::NameOrEnd),
-            b'[' => self.enter(ParseContext::Array, ScanState::ValueOrEnd),
+            b'{' => self.push_context(ParseContext::Name, ScanState::NameOrEnd),
+            b'[' => self.push_context(ParseContext::Array, ScanState::ValueOrEnd),
             b'"' => self.transition(ScanState::Text),
             b'-' => self.transition(ScanState::Minus),
             b'0' => self.transition(ScanState::Zero),
@@ -167,12 +167,12 @@ impl Scanner {
         match (within, byte) {
             _ if is_space(byte) => self.transition(ScanState::EndValue),
             (ParseContext::Name, b':') => {
-                self.replace(ParseContext::Member);
+                self.replace_context(ParseContext::Member);
                 self.transition(ScanState::Value)
             }
             (ParseContext::Name, _) => invalid_character(byte, "after object key"),
             (ParseContext::Member, b',') => {
-                self.replace(ParseContext::Name);
+                self.replace_context(ParseContext::Name);
                 self.transition(ScanState::Name)
             }
             (ParseContext::Array, b',') => self.transition(ScanState::Value),
@@ -190,7 +190,7 @@ impl Scanner {
         }
     }
 
-    fn text(&mut self, byte: u8) -> Result<(), String> {
+    fn scan_string(&mut self, byte: u8) -> Result<(), String> {
         match (self.step, byte) {
             (ScanState::Hex(left), _) if byte.is_ascii_hexdigit() => self.transition(if left == 1 {
                 ScanState::Text
@@ -210,7 +210,7 @@ impl Scanner {
         }
     }
 
-    fn number(&mut self, byte: u8) -> Result<(), String> {
+    fn scan_number(&mut self, byte: u8) -> Result<(), String> {
         let digit = byte.is_ascii_digit();
         let exponent = matches!(byte, b'e' | b'E');
         match (self.step, byte) {

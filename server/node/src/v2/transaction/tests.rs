@@ -1,7 +1,7 @@
 //! Fuzz tests: every input is either rejected with an error code or yields a transaction that can be encoded
 //! and applied.
 
-use super::{MAX_PARTS, parse};
+use super::{MAX_CONDITIONS_AND_WRITES, parse};
 use crate::mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
 use berth_store::{Command, Kind, Store, code};
 
@@ -59,7 +59,7 @@ fn inputs_parse_or_fail_with_an_error_code() {
         };
         parsed += 1;
         let writes = transaction.writes.len();
-        assert!(writes > 0 && writes + transaction.conditions.len() <= MAX_PARTS);
+        assert!(writes > 0 && writes + transaction.conditions.len() <= MAX_CONDITIONS_AND_WRITES);
         let command = Command::from(Kind::Transaction(transaction));
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
         let before = (store.index(), store.digest());

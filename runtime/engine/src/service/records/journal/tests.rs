@@ -11,8 +11,8 @@ fn key(id: u32) -> Key {
     (Kind::Container, id.to_string())
 }
 
-fn texts(journal: &Journal) -> Vec<(String, String)> {
-    let all = journal.all(Kind::Container).unwrap().into_iter();
+fn records_as_strings(journal: &Journal) -> Vec<(String, String)> {
+    let all = journal.read_all(Kind::Container).unwrap().into_iter();
     all.map(|(id, document)| (id, String::from_utf8(document).unwrap()))
         .collect()
 }
@@ -34,14 +34,14 @@ fn records_survive_restarts_across_generations() {
     }
     assert!(journal.generation > 3, "{}", journal.generation);
     journal.write(key(2), None).unwrap();
-    let expected = texts(&journal);
+    let expected = records_as_strings(&journal);
     let numbers: Vec<&str> = expected.iter().map(|(_, text)| text.trim_matches('x')).collect();
     assert_eq!(numbers, ["695", "696", "698", "699"]);
     for _ in 0..3 {
         // Killed, without a flush.
         drop(journal);
         journal = Journal::open(&directory).unwrap();
-        assert_eq!(texts(&journal), expected);
+        assert_eq!(records_as_strings(&journal), expected);
         assert!(journal.has(&key(0)) && !journal.has(&key(2)));
     }
     assert_eq!(journal.capacity, CAPACITY);
@@ -61,14 +61,14 @@ fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng
 #[test]
 fn synced_records_survive_power_loss() {
     /// Number of power losses, and of changes before and after each sync.
-    const CUTS: u64 = 60;
+    const POWER_LOSSES: u64 = 60;
     const CHANGES: u32 = 40;
     let temp_dir = tempfile::tempdir().unwrap();
     let directory = temp_dir.path().join("journal");
-    let disk = || NAMES.map(|name| fs::read(directory.join(name)).unwrap());
+    let disk = || FILE_NAMES.map(|name| fs::read(directory.join(name)).unwrap());
     let mut journal = Journal::open(&directory).unwrap();
     let mut last: BTreeMap<u32, Option<u64>> = BTreeMap::new();
-    for seed in 0..CUTS {
+    for seed in 0..POWER_LOSSES {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut change = |journal: &mut Journal, number: u64| {
             let id = random.u32(..8);
@@ -93,12 +93,12 @@ fn synced_records_survive_power_loss() {
         }
         let written = disk();
         drop(journal);
-        for ((name, synced), written) in NAMES.iter().zip(&synced).zip(&written) {
+        for ((name, synced), written) in FILE_NAMES.iter().zip(&synced).zip(&written) {
             fs::write(directory.join(name), simulate_power_loss(synced, written, &mut random)).unwrap();
         }
         journal = Journal::open(&directory).unwrap();
         for id in 0..8 {
-            let found = journal.has(&key(id)).then(|| journal.document(&key(id)).unwrap());
+            let found = journal.has(&key(id)).then(|| journal.read_document(&key(id)).unwrap());
             let found = found.map(|text| {
                 let text = String::from_utf8(text).unwrap();
                 text.split(' ').next().unwrap().parse::<u64>().unwrap()
@@ -122,7 +122,7 @@ fn failed_writes_are_retried_when_disk_recovers() {
     journal.write(key(1), Some(b"1".to_vec())).unwrap();
     journal.write(key(2), Some(b"2".to_vec())).unwrap();
     journal.sync().unwrap();
-    let readable = || NAMES.map(|name| File::open(directory.join(name)).unwrap());
+    let readable = || FILE_NAMES.map(|name| File::open(directory.join(name)).unwrap());
     let working = std::mem::replace(&mut journal.files, readable());
     let result = journal.try_write(key(3), b"record".to_vec());
     assert!(
@@ -136,9 +136,9 @@ fn failed_writes_are_retried_when_disk_recovers() {
     journal.files = working;
     journal.sync().unwrap();
     let expected = [("1".to_owned(), "4".to_owned())];
-    assert_eq!(texts(&journal), expected);
+    assert_eq!(records_as_strings(&journal), expected);
     drop(journal);
-    assert_eq!(texts(&Journal::open(&directory).unwrap()), expected);
+    assert_eq!(records_as_strings(&Journal::open(&directory).unwrap()), expected);
 }
 
 #[test]
@@ -156,13 +156,13 @@ fn both_files_grow_before_half_of_one_is_in_use() {
     assert_eq!(journal.capacity, CAPACITY);
     journal.try_write(key(2), vec![b'x'; length]).unwrap();
     assert_eq!(journal.capacity, CAPACITY * 2);
-    for name in NAMES {
+    for name in FILE_NAMES {
         assert_eq!(fs::metadata(directory.join(name)).unwrap().len(), CAPACITY * 2);
     }
     drop(journal);
     let journal = Journal::open(&directory).unwrap();
-    assert_eq!(texts(&journal).len(), 3);
-    assert!(texts(&journal)[0].1.starts_with('y'));
+    assert_eq!(records_as_strings(&journal).len(), 3);
+    assert!(records_as_strings(&journal)[0].1.starts_with('y'));
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn corrupt_line_loses_only_that_change() {
     let location = bytes.windows(3).position(|window| window == b"new").unwrap();
     bytes[location] = b'N';
     fs::write(&path, bytes).unwrap();
-    let texts = texts(&Journal::open(&directory).unwrap());
+    let texts = records_as_strings(&Journal::open(&directory).unwrap());
     let texts: Vec<&str> = texts.iter().map(|(_, text)| text.as_str()).collect();
     assert_eq!(texts, ["old", "two", "three"]);
 }

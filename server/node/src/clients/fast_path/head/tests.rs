@@ -1,22 +1,22 @@
 //! Tests for which requests qualify for the fast path.
 
-use super::{Parsed, parse};
+use super::{HeadParseResult, parse};
 
 const PUT: &str = "PUT /v2/keys/a/b%20c?prevExist=true HTTP/1.1\r\nHost: x:1\r\ncontent-type:  text/plain \r\n\
                    Content-Length: 7\r\nConnection: Keep-Alive\r\nX-A:\r\n\r\n";
 
 fn classify(text: &[u8]) -> &'static str {
     match parse(text) {
-        Parsed::Complete(_) => "whole",
-        Parsed::Partial => "part",
-        Parsed::Other => "other",
+        HeadParseResult::Complete(_) => "whole",
+        HeadParseResult::Partial => "part",
+        HeadParseResult::Other => "other",
     }
 }
 
 #[test]
 fn parses_simple_request() {
     let bytes = [PUT.as_bytes(), b"value=xGET /v2"].concat();
-    let Parsed::Complete(head) = parse(&bytes) else {
+    let HeadParseResult::Complete(head) = parse(&bytes) else {
         panic!("{:?}", parse(&bytes));
     };
     assert_eq!(head.method, http::Method::PUT);
@@ -106,12 +106,12 @@ fn mutated_heads_are_parsed_safely() {
                 _ => drop(bytes.remove(at)),
             }
         }
-        let Parsed::Complete(head) = parse(&bytes) else {
+        let HeadParseResult::Complete(head) = parse(&bytes) else {
             continue;
         };
         assert!(head.length <= bytes.len() && bytes[..head.length].ends_with(b"\r\n\r\n"));
         assert_eq!(classify(&bytes[..head.length - 1]), "part");
         let longer = [&bytes[..], b"GET / HTTP/1.1\r\n\r\n"].concat();
-        assert_eq!(parse(&longer), Parsed::Complete(head));
+        assert_eq!(parse(&longer), HeadParseResult::Complete(head));
     }
 }
