@@ -6,7 +6,7 @@ use std::path::Path;
 /// A program of the multi-call binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Applet {
-    /// `berth`, and the default for any other program name.
+    /// The `berth` CLI itself; also selected when the program name is not recognized.
     Berth,
     /// The etcd-compatible server command.
     Etcd,

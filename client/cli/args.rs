@@ -104,7 +104,7 @@ pub(crate) struct Cli {
 /// Flags shared by all client commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GlobalFlags {
-    /// Store endpoints, comma-separated
+    /// URLs of the key-value store's members, comma-separated
     #[arg(
         long,
         visible_alias = "endpoint",
@@ -152,7 +152,7 @@ pub(crate) struct GlobalFlags {
         help_heading = "Connections"
     )]
     pub(crate) format: Format,
-    /// Output format for commands that print no key metadata.
+    /// `--output` reduced to text or JSON, for commands that have no `extended` format.
     #[arg(skip)]
     pub(crate) output: Output,
 }
@@ -160,17 +160,17 @@ pub(crate) struct GlobalFlags {
 /// The values of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Lines and tables.
+    /// Human-readable text and tables.
     #[value(alias = "simple")]
     Text,
     /// Like text, but keys are printed with their indexes and TTL.
     Extended,
-    /// JSON documents.
+    /// Machine-readable JSON.
     Json,
 }
 
 impl Format {
-    /// The output format for commands that print no key metadata.
+    /// Reduces the format to text or JSON, for commands that have no `extended` format.
     pub(crate) fn output(self) -> Output {
         match self {
             Self::Text | Self::Extended => Output::Text,
@@ -182,14 +182,14 @@ impl Format {
 /// Output format of results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Output {
-    /// Lines and tables.
+    /// Human-readable text and tables.
     #[default]
     Text,
-    /// JSON documents.
+    /// Machine-readable JSON.
     Json,
 }
 
-/// All commands.
+/// The top-level subcommands of `berth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Demo(Box<DemoArgs>),
@@ -223,7 +223,7 @@ pub(crate) enum Command {
     Ls(LsArgs),
     Watch(WatchArgs),
     Mk(MkArgs),
-    /// Create a directory
+    /// Create a directory in the key-value store
     Mkdir(DirArgs),
     /// Create a directory, or set a new TTL if the key exists
     Setdir(DirArgs),

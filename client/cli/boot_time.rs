@@ -20,7 +20,7 @@ pub(crate) struct BootTime(Duration);
 impl BootTime {
     /// The current time.
     pub(crate) fn now() -> Self {
-        // The clock is never negative.
+        // The conversion cannot fail, because `CLOCK_BOOTTIME` is never negative.
         Self(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
     }
 

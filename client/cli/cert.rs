@@ -28,8 +28,8 @@ const DEFAULT_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 
-/// A store never renews its self-signed certificates. Their expiry is checked only by clients explicitly
-/// configured to trust them.
+/// Validity of a store's self-signed certificates; long because they are never renewed. Only clients
+/// explicitly configured to trust them check the expiry.
 const SELF_SIGNED_DAYS: u32 = 3_650;
 
 /// The longest common name that X.509 allows.
@@ -68,7 +68,7 @@ impl CertFiles {
         }
     }
 
-    /// Writes both files, or none.
+    /// Writes the certificate and key files; if the certificate cannot be written, the key is removed again.
     fn write(self, cert: &str, key: &str) -> anyhow::Result<Vec<PathBuf>> {
         create_private_file(&self.key, key)?;
         if let Err(error) = create_private_file(&self.cert, cert) {
@@ -184,7 +184,7 @@ pub(crate) fn ensure_self_signed(dir: &Path, hosts: &[String]) -> anyhow::Result
         set_name_and_validity(&mut params, "berth", SELF_SIGNED_DAYS)?;
         let key_pair = KeyPair::generate()?;
         let signed = params.self_signed(&key_pair)?;
-        // An interrupted startup may have left one of the two files.
+        // An interrupted startup may have left only the certificate or only the key; remove it before generating both.
         for path in [&cert, &key] {
             match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -48,21 +48,22 @@ pub(crate) use signals::{ReceivedSignal, Signals};
 /// Maximum size of a message to or from the guard process.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Delay between attempts to kill the processes left by a failed guard.
+/// Delay between attempts to kill the command's remaining processes after its supervisor (the guard process)
+/// has failed.
 const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A message to the guard process.
+/// A message to the guard process, which supervises the command.
 #[derive(Debug, Serialize, Deserialize)]
 enum GuardMessage {
     /// The lock was acquired or renewed with this lease.
     Hold(Lease),
-    /// A signal for the command; `is_sent` if the command has already received it.
+    /// A signal to forward to the command; `is_sent` is true if the terminal already delivered it.
     Signal { number: i32, is_sent: bool },
-    /// The lock was lost.
+    /// The distributed lock was lost, so the command must be stopped.
     Lose,
 }
 
-/// The guard process's final report.
+/// The result that the guard (supervisor) process sends just before it exits.
 #[derive(Debug, Serialize, Deserialize)]
 enum GuardReport {
     /// The command failed to start, with this errno.
@@ -70,7 +71,7 @@ enum GuardReport {
     Ended(CommandExit),
 }
 
-/// The command's exit, reported once all processes that had to stop with it are gone.
+/// How the supervised command exited. Reported only after any descendants that must be terminated have exited too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandExit {
     /// Shell-style exit code.
@@ -122,7 +123,7 @@ impl Child {
         })
     }
 
-    /// Passes a renewed lease to the guard.
+    /// Passes a renewed lock lease to the guard (supervisor) process, which postpones terminating the command.
     pub(crate) fn set_lease(&self, lease: Lease) {
         self.lease.set(Some(lease));
         self.send_to_guard(&GuardMessage::Hold(lease));
@@ -142,8 +143,9 @@ impl Child {
     }
 
     fn send_to_guard(&self, message: &GuardMessage) {
-        // Serializing plain numbers and names cannot fail. Write errors are ignored: the guard has either
-        // exited, or been stopped long enough to fill the socket buffer and miss the lease expiry.
+        // Serializing this message cannot fail. A write fails only if the guard (supervisor) process has
+        // exited, or has been suspended so long that the socket buffer is full and the lease has expired, so
+        // the error is ignored.
         let message = serde_json::to_vec(message).unwrap_or_default();
         drop(self.guard.try_write(&message));
     }
@@ -192,14 +194,15 @@ impl Child {
                 Ok(0) => return Ok(None),
                 Ok(length) => return Ok(Some(serde_json::from_slice(&message[..length])?)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // The guard was killed with an unread message in its socket.
+                // `ECONNRESET` means that the guard (supervisor) process was killed before reading all our messages.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Resolves at the deadline by which the guard should have killed all processes.
+    /// Resolves at the lease deadline by which the guard (supervisor) process should have killed the command
+    /// and its descendants.
     async fn wait_for_kill_deadline(&self) {
         loop {
             let Some(lease) = self.lease.get() else {
@@ -239,7 +242,7 @@ async fn kill_descendants() {
         && !remaining.is_empty()
     {
         for process in remaining {
-            // The process may have just exited.
+            // Ignore `kill` errors: the process may have just exited.
             let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
         // Orphans are reparented to this process and stay zombies until reaped.

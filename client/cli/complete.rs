@@ -92,7 +92,7 @@ fn complete_containers_and_images() -> Vec<CompletionCandidate> {
     complete_containers().into_iter().chain(complete_images()).collect()
 }
 
-/// Keys begin with a slash.
+/// Completes store keys if the typed text starts with a slash, otherwise container names.
 fn complete_keys_or_containers(typed: &OsStr) -> Vec<CompletionCandidate> {
     if typed.to_string_lossy().starts_with('/') {
         return complete_keys(typed);
@@ -126,7 +126,7 @@ fn complete_networks() -> Vec<CompletionCandidate> {
     })
 }
 
-/// Registered services, under the prefix set in the environment.
+/// Completes the names of registered services, using the key prefix set in the environment.
 fn complete_services() -> Vec<CompletionCandidate> {
     let lookup = Cli::try_parse_from(["berth", "lookup", "x"]).map(|cli| cli.command);
     let Ok(args::Command::Lookup(lookup)) = lookup else {

@@ -37,7 +37,8 @@ impl From<clap::Error> for ConfigError {
 
 /// Parses the arguments, the environment and the config file.
 pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
-    // The parser is chosen before the file is read: a pipe can be read only once.
+    // Choose between the fast and the full argument parser before reading the config file, which may be a
+    // pipe that can be read only once.
     let single = || args::fast_parser::parser_for(argv);
     match single().try_get_matches_from(argv).and_then(cli_from_matches) {
         Ok(cli) => reparse_with_config_defaults(cli, single, argv),

@@ -10,10 +10,10 @@ use libyaml_safer::{Error, EventData, Mark, ScalarStyle};
 use crate::args::etcd::Setting;
 use crate::config_file;
 
-/// Nested groups, each with the prefix that turns its keys into flag names.
+/// The nested TLS sections of etcd's config file, each with the prefix that turns its keys into flag names.
 const TLS_SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
-/// A colon behind a private-use character, which makes libyaml read it as part of a string.
+/// An escaped colon: the Unicode private-use character in front makes libyaml treat it as part of a string.
 const ESCAPED_COLON: &str = "\u{e000}:";
 
 /// Reads a file; the error names file, line and key.
@@ -208,14 +208,14 @@ fn strip_stray_tabs(text: &str) -> String {
     for line in text.split_inclusive('\n') {
         let rest = line.trim_start_matches([' ', '\t']);
         let is_blank = line.contains('\t') && rest.trim_end().is_empty();
-        // After leading spaces, a `#` may be the content of a block scalar.
+        // Only strip comments that start with a tab: after leading spaces, a `#` may be the content of a block scalar.
         let is_comment = line.starts_with('\t') && rest.starts_with('#');
         out.push_str(if is_blank || is_comment { rest } else { line });
     }
     out
 }
 
-/// Marks the colon of an address without a host. YAML 1.2 allows `[:80]` unquoted, but libyaml does not.
+/// Escapes the leading colon of addresses such as `:80`. YAML 1.2 allows `[:80]` unquoted, but libyaml does not.
 fn escape_leading_colons(text: &str) -> String {
     let mut parts = text.split(':');
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -247,7 +247,7 @@ fn error_line(text: &str, error: &Error) -> usize {
     if let Some(mark) = mark {
         return line_number(mark);
     }
-    // libyaml reports control characters without a line.
+    // libyaml gives no line number for an invalid control character, so search for it.
     let is_invalid = |c: char| c.is_control() && !matches!(c, '\t' | '\r' | '\u{85}');
     text.lines()
         .position(|line| line.contains(is_invalid))

@@ -8,22 +8,22 @@ use berth_sdk::SdkError;
 /// Usage error, or any failure without a more specific code.
 pub(crate) const FAILED: u8 = 1;
 
-/// The store is unreachable (etcdctl).
+/// Exit code if the store is unreachable, as in etcdctl.
 pub(crate) const STORE_UNREACHABLE: u8 = 2;
 
-/// The store rejected the request (etcdctl).
+/// Exit code if the store rejected the request, as in etcdctl.
 pub(crate) const STORE_ERROR: u8 = 4;
 
-/// `cluster-health`: not every member is healthy (etcdctl).
+/// Exit code of `cluster-health` if any member is unhealthy, as in etcdctl.
 pub(crate) const NOT_HEALTHY: u8 = 5;
 
-/// `run`: the engine returned an error (docker).
+/// Exit code of `run` if the engine returned an error, as in docker.
 pub(crate) const ENGINE_ERROR: u8 = 125;
 
-/// `run`: the command cannot be run (docker).
+/// Exit code of `run` if the container's command cannot be executed, as in docker.
 pub(crate) const CANNOT_RUN: u8 = 126;
 
-/// `run`: command not found (docker).
+/// Exit code of `run` if the container's command was not found, as in docker.
 pub(crate) const COMMAND_NOT_FOUND: u8 = 127;
 
 /// The output pipe was closed: 128 + SIGPIPE, as a shell reports it.

@@ -36,7 +36,8 @@ impl Format {
         let text = if text == "json" { "{{json .}}" } else { text };
         // The shell passes `\t` and `\n` through as literal two-character sequences.
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
-        // `.Label` is a method in docker but a function value here, so it needs `call`.
+        // In docker's templates `.Label` is a method. Here it is a field holding a function, which Go
+        // templates must invoke with `call`.
         let text = text.replace(".Label ", "call .Label ");
         blocks::check(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
         let template = Template::new("format")

@@ -124,7 +124,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
     let voters: Vec<&str> = voters.map(|row| row.host.name.as_str()).collect();
     let needed = match voters[..] {
         [one] if hosts.len() == 2 => format!("{one} is"),
-        // Two voters remain after a third host has left.
+        // Both hosts are Raft voters if the cluster has shrunk from three hosts to two.
         [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
@@ -199,7 +199,8 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Ou
             .iter()
             .find(|row| row.host.name == name)
             .or_else(|| rows.iter().find(|row| row.host.id.starts_with(name)));
-        // A member that was replaced while it was down is listed as a gateway.
+        // Also warn for an unreachable non-member: it may have been a store member, with the CA key, before
+        // it was replaced.
         if let Some(row) = host.filter(|row| row.host.is_member || row.silent.is_some()) {
             let condition = if row.host.is_member {
                 ""

@@ -78,17 +78,17 @@ impl Lease {
         self.renewed + self.life / 3
     }
 
-    /// When the lease is considered lost and the protected work must begin to stop.
+    /// When an unrenewed lease is considered lost and the work done under it must start shutting down: 75% of the TTL.
     pub(crate) fn stop_deadline(&self) -> BootTime {
         self.renewed + self.life * 3 / 4
     }
 
-    /// When the protected work must have exited.
+    /// When the command running under the lock is killed if it has not exited: 90% of the TTL.
     pub(crate) fn kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 9 / 10
     }
 
-    /// Fallback deadline, in case the supervisor failed to kill the protected work.
+    /// When this process kills the command itself, in case the supervisor process failed to: 95% of the TTL.
     pub(crate) fn fallback_kill_deadline(&self) -> BootTime {
         self.renewed + self.life * 19 / 20
     }

@@ -50,7 +50,8 @@ fn main() {
         }
         Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
-        // A statically linked binary is invoked in place of the dynamic loader, with the loader's arguments.
+        // Container init is normally launched through the dynamic loader. A static binary has no loader, so
+        // it receives the loader's arguments (`--library-path …`) itself.
         Some("--library-path") if std::env::args_os().nth(4).is_some_and(|arg| arg == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }

@@ -76,7 +76,7 @@ impl Progress {
         Ok(kept)
     }
 
-    /// Shows an item's in-progress status, on a terminal only. Elsewhere the final status is enough.
+    /// Shows an item's in-progress status if stderr is a terminal; other output gets only the final status.
     pub(crate) fn show_pending(&mut self, id: &str, status: &str) {
         if self.multi_progress.is_some() {
             self.set_status(id, status);

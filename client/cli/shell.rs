@@ -30,7 +30,7 @@ struct KillOnDrop(Option<Pid>);
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // The process group may have just exited.
+            // Ignore `killpg` errors: the process group may have just exited.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }

@@ -175,7 +175,7 @@ fn restore_all(file: &str, list: &str, fresh: &Scratch) {
     }
 }
 
-/// Starts the third of the old members on its old data.
+/// Starts member `m2` of the original cluster with its data from before the restore.
 fn start_old_cluster_member(scratch: &Scratch, list: &str, client: SocketAddr, peer: SocketAddr) -> Process {
     let mut command = berth().command(&["store", "--name", "m2", "--initial-cluster", list]);
     command

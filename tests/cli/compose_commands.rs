@@ -65,7 +65,7 @@ fn supports_commands_used_by_ci_scripts() {
     let version = compose("version --short");
     assert!(version.ok().starts_with("2."), "{version:?}");
 
-    // An optional dependency in a profile that is not enabled.
+    // A service runs even if its optional dependency is in a profile that is not enabled.
     assert_eq!(compose("run --rm -T tool echo ran").ok(), "ran");
     compose("down").ok();
     fixture.assert_cleaned_up();

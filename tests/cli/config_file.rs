@@ -33,7 +33,7 @@ fn flags_override_environment_which_overrides_the_file() {
     let file = scratch.join("berth.toml");
     let port = free_port();
     let text = format!(
-        // Starts with a byte order mark, as Windows editors write it.
+        // The config file starts with a byte order mark, as Windows editors write it.
         "\u{feff}# A store.\nname = \"file\"\nlisten-client = [\"127.0.0.1:{port}\"]\nlisten-peer = \"127.0.0.1:0\"\n\
          data-dir = {:?}\nsnapshot-count = 5000\n",
         scratch.join("data").to_str().unwrap()

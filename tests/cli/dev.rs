@@ -158,7 +158,7 @@ fn readme_workflow_with_default_settings() {
     }
 }
 
-/// The pid of the front process, which handles client connections for `dev`.
+/// The PID of the unprivileged front-end process that handles client connections for `berth dev`.
 fn front_pid(dev: &Process) -> u32 {
     let id = dev.id();
     let children = std::fs::read_dir(format!("/proc/{id}/task")).unwrap();
@@ -205,7 +205,8 @@ fn dev_runs_an_unprivileged_front_process() {
     let address = sandbox.wait_for_registration("");
     assert_eq!(sandbox.docker(&["exec", "web", "echo", "in"]), "in");
 
-    // Without the front process the engine is unreachable, so `dev` exits and logs why. The container keeps running.
+    // Killing the front-end process, which accepts client connections, makes the engine unreachable, so
+    // `berth dev` exits and logs why. The container keeps running.
     let front = i32::try_from(front_pid(&dev)).unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(front), nix::sys::signal::Signal::SIGKILL).unwrap();
     let status = until("dev to exit", TIMEOUT, || dev.exit_status());

@@ -264,7 +264,7 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     let subnet = scratch.subnet().replacen("10.", "127.", 1);
     let at = |last: &str| subnet.replace("0/24", last);
     let mut zone = srv_zone("etcd.test", &[1]);
-    // Record type 1 is A.
+    // Add an A record (DNS record type 1) for the host.
     zone.insert(("h1.test".to_owned(), 1), vec![vec![192, 0, 2, 9]]);
     let host = Dns::start_at(format!("{}:53", at("53")).parse().unwrap(), zone);
     let servers = format!("nameserver {}\nnameserver {}\n", at("1"), at("53"));

@@ -80,7 +80,8 @@ fn containers_find_services_by_name() {
     engine.kill();
     engine.restart();
     assert_all_reachable();
-    // While the engine is stopped, containers use the host's name servers; a restart must switch them back.
+    // While the engine is stopped, containers use the host's name servers; restarting it must switch them
+    // back to the engine's DNS server.
     let servers = || docker.ok(&["exec", "user-bridge", "cat", "/etc/resolv.conf"]);
     let with_engine = servers();
     engine.stop();

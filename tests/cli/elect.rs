@@ -1,4 +1,4 @@
-//! Tests `berth elect` against a store, whose leader module keeps the queue of candidates.
+//! Tests `berth elect` against a store, whose leader election API (`/mod/v2/leader`) keeps the queue of candidates.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
     Process::start(&mut berth().command(&args), &output)
 }
 
-/// The current leader according to the leader module.
+/// The current leader according to the store's `/mod/v2/leader` API.
 fn leader(store: &Store) -> String {
     let response = request(store.address(), "GET", "/mod/v2/leader/who/leads", &[], b"");
     response.unwrap().text()

@@ -14,7 +14,7 @@ use crate::berth;
 
 /// Limit from exec to the first response, allowing for a busy machine. An idle machine needs 0.2 s.
 const MAX_STARTUP_TIME: Duration = Duration::from_secs(10);
-/// Timeout for all other waits.
+/// Timeout for every wait in these tests except the server's startup.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A symlink named `etcd` to the berth binary, in a temporary directory.

@@ -73,13 +73,14 @@ impl Etcdctl {
             rest = &rest[at..];
             let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
             let number: u64 = rest[..end].parse().unwrap_or(0);
-            // A year starts a timestamp: mask the whole timestamp.
+            // Four digits followed by `-` are the year of a timestamp: mask the whole timestamp.
             if end == 4 && rest[end..].starts_with('-') {
                 plain.push_str("TIME");
                 rest = rest.trim_start_matches(|c: char| c.is_ascii_digit() || "-:.TZ".contains(c));
                 continue;
             }
-            // Ports and digits within a member ID are not indexes.
+            // Only standalone numbers can be etcd indexes to normalize; leave ports and digits within a
+            // member ID unchanged.
             let alone = !plain.ends_with(|c: char| c.is_ascii_alphanumeric())
                 && !rest[end..].starts_with(|c: char| c.is_ascii_alphanumeric());
             let index = end < 5 || end == 20 && rest.starts_with('0');
@@ -117,7 +118,8 @@ fn every_command_matches_real_etcdctl() {
         (PathBuf::from(REAL_ETCDCTL), "/table-r"),
         (etcdctl_symlink(scratch.path()), "/table-b"),
     ];
-    // Raise the etcd index above every literal number in the table.
+    // Raise the etcd index above every literal number in the test commands, so that output normalization does
+    // not mistake those numbers for indexes.
     until("an index above 500", TIMEOUT, || {
         for _ in 0..50 {
             berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();

@@ -179,7 +179,8 @@ fn commands_of_other_tools_suggest_berth_equivalent() {
         assert!(refused.stderr.contains(hint), "{args:?}: {}", refused.stderr);
         assert!(!refused.stderr.contains("similar"), "{args:?}: {}", refused.stderr);
     }
-    // As a subcommand, the same name may mean something else.
+    // The hint for another tool's command name applies only at the top level: as a subcommand, `del` may mean
+    // something else.
     let inner = berth().run(&["container", "del", "x"]);
     assert!(inner.stderr.contains("Usage: berth container "), "{}", inner.stderr);
 }

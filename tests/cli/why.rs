@@ -1,4 +1,5 @@
-//! Tests `berth why`, which explains a service's state from the instance documents and keys that engines write.
+//! Tests `berth why`, which explains a service's state from the per-instance JSON records and address keys
+//! that engines write to the store.
 
 use berth_harness::{CommandOutput, Scratch, Store};
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use crate::network::in_own_network;
 use crate::programs::runs_in_full_mode;
 use crate::server::Server;
 
-/// `check perf` writes for a minute.
+/// Timeout for an `etcdctl check` command; `check perf` alone writes for a minute.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Runs an `etcdctl check` command and returns its PASS and FAIL lines.

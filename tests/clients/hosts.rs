@@ -1,4 +1,5 @@
-//! Docker clients work through any host's cluster socket as they do against a single host.
+//! Tests that Docker clients work through any host's cluster socket (the cluster-wide Docker API) as they do
+//! against a single host.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -150,7 +151,8 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
     let (entry_host, target_host) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
     for client in 0..3 {
         let compose = |args: &[&str]| project.compose(&hosts, client, 0, args);
-        // On the second `up`, the replacement for s0 needs the port that the old s0 still holds.
+        // On the second `up`, the new container of service `s0` needs the published port that the old
+        // container still holds.
         for version in [1, 2] {
             project.write(&constrained_compose_file(version));
             compose(&["up", "-d"]);

@@ -128,7 +128,7 @@ fn valid_history_passes() {
     late.watch_logs[1].events.drain(1..);
     late.watch_logs[1].gaps.push((5, 1_007));
     late.check().unwrap();
-    // One member left after index 5.
+    // The history is still valid if a member left the cluster after index 5 and delivered no later events.
     let mut gone = valid_history();
     gone.watch_logs[1].events.truncate(2);
     gone.watch_logs[1].left = Some(5);
@@ -144,7 +144,7 @@ fn departed_member_must_deliver_earlier_events() {
         },
         "never delivered event 5",
     );
-    // Events delivered after the departure marker must have no gaps either.
+    // A departing member's events after its last required index are optional, but must have no gaps either.
     assert_detected(
         |history| {
             history.watch_logs[1].events.remove(2);

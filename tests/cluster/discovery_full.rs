@@ -1,4 +1,5 @@
-//! Tests discovery URLs: a member that finds the cluster full, gateways that discover members, and `--discovery-proxy`.
+//! Tests discovery URLs: a member that finds the cluster full, gateways (etcd-style proxies) that discover
+//! members, and `--discovery-proxy`.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -116,7 +117,8 @@ fn extra_member_becomes_gateway_or_exits() {
     assert!(gateway.stop().success());
     assert!(!fixture.scratch.join("second/member").exists());
 
-    // As in etcd, the fallback defaults to `proxy`; with `exit` the process exits.
+    // As in etcd, a member that finds the cluster full becomes a proxy by default; with the discovery
+    // fallback set to `exit`, it exits.
     let address = free_address();
     let mut gateway = fixture.etcd(address, &["--discovery", &url]);
     fixture.expect_gateway(&mut gateway, address);
@@ -147,7 +149,7 @@ fn extra_member_becomes_gateway_or_exits() {
     );
     assert_eq!(odd.wait(TIMEOUT).code(), Some(2), "{}", odd.output());
 
-    // Both restart as gateways even when the discovery service is down.
+    // Both processes that found the cluster full restart as proxies, even when the discovery service is down.
     fixture.service.kill();
     let address = free_address();
     let mut gateway = store(&fixture.scratch, "second", address, &args);

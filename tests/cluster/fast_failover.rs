@@ -11,7 +11,7 @@ use crate::berth;
 const LONG_ELECTION_FLAGS: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "30000"];
 /// Maximum write outage after a kill: well below the election timeout, well above the failover time on a busy machine.
 const MAX_WRITE_GAP: Duration = Duration::from_secs(15);
-/// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
+/// Number of leader kills in a normal run, and in a run with `BERTH_TEST_FULL`.
 const LEADER_KILL_COUNT: usize = 2;
 const FULL_RUN_LEADER_KILL_COUNT: usize = 20;
 /// A write in flight to a dying leader gets no response. After this timeout it is retried on another member.

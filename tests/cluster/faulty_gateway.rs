@@ -1,4 +1,4 @@
-//! Validates the history checker with a gateway that corrupts a correct member's requests and responses. A
+//! Validates the history checker with a proxy that corrupts a correct member's requests and responses. A
 //! fault that the checker misses here would also be missed in a buggy member.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -24,29 +24,29 @@ const CONCURRENCY: usize = 3;
 enum InjectedFault {
     /// No fault.
     Nothing,
-    /// A write is acknowledged but not applied.
+    /// Injected fault: a write is acknowledged but not applied.
     WriteLost,
-    /// A write is applied twice.
+    /// Injected fault: a write is applied twice.
     WriteTwice,
-    /// A write is applied but reported as failed.
+    /// Injected fault: a write is applied but reported as failed.
     WriteRefused,
-    /// A write gets the response of an earlier write.
+    /// Injected fault: a write gets the response of an earlier write.
     AnswerOfAnother,
-    /// A quorum read returns a stale value.
+    /// Injected fault: a quorum read returns a stale value.
     StaleRead,
-    /// A listing lacks a key.
+    /// Injected fault: a key is omitted from a directory listing.
     KeyHidden,
-    /// A watch event is dropped.
+    /// Injected fault: a watch event is dropped.
     EventLost,
-    /// A watch event is delivered twice.
+    /// Injected fault: a watch event is delivered twice.
     EventTwice,
-    /// Two watch events are reordered.
+    /// Injected fault: two watch events are reordered.
     EventsSwapped,
-    /// A watch event carries the wrong value.
+    /// Injected fault: a watch event carries the wrong value.
     EventForged,
-    /// A key gets a shorter TTL than requested.
+    /// Injected fault: a key gets a shorter TTL than requested.
     LeaseCut,
-    /// A watch gets error 401 (event index cleared) although the events are still available.
+    /// Injected fault: a watch gets error 401 (event index cleared) although the events are still available.
     ClearedForNothing,
 }
 
@@ -297,14 +297,15 @@ impl Gateway {
         Some(())
     }
 
-    /// Whether to close the watch stream so that the reconnect can be given a false 401.
+    /// Whether to close the watch stream, so that the reconnecting client can be sent a false etcd error 401
+    /// (event index cleared).
     fn should_close_watch(&self) -> bool {
         let started = self.last_index.load(Ordering::Relaxed) > 50;
         self.fault == InjectedFault::ClearedForNothing && started && self.opportunities.load(Ordering::Relaxed) == 0
     }
 
-    /// Whether to fake a 401: first for the reopened stream, then for the client's follow-up request that
-    /// reads the error.
+    /// Whether to fake etcd error 401 (event index cleared): first for the reopened watch stream, then for
+    /// the client's follow-up request that reads the error.
     fn should_fake_cleared(&self, step: u64) -> bool {
         let enabled = self.fault == InjectedFault::ClearedForNothing && self.last_index.load(Ordering::Relaxed) > 50;
         let advance = |now: u64| (now == step).then_some(now + 1);
@@ -344,7 +345,7 @@ impl Gateway {
     }
 }
 
-/// A listing without the first of its keys.
+/// Removes the first key from a directory listing response.
 fn hide_first_listed_key(mut response: Response) -> Response {
     let mut listing = response.json();
     if let Some(nodes) = listing["node"]["nodes"].as_array_mut() {

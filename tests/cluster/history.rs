@@ -61,7 +61,8 @@ impl WatchLog {
         let last = self.events.last().map_or(0, |(_, event)| event.index);
         match self.left {
             None => u64::MAX,
-            // The test does not wait for single-key watchers to reach the departure marker.
+            // When a member leaves, the test does not wait for its single-key watchers to catch up, so
+            // require events only up to the last one they received.
             Some(_) if self.only_key.is_some() => last,
             Some(departure) => departure.max(last),
         }
@@ -91,7 +92,7 @@ pub(crate) struct Counts {
     pub(crate) reads: usize,
     pub(crate) events: usize,
     pub(crate) gaps: usize,
-    /// Members that left.
+    /// Number of members that left the cluster during the run.
     pub(crate) left: usize,
     pub(crate) expired: usize,
     pub(crate) undecided: usize,

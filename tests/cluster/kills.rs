@@ -7,15 +7,15 @@ use berth_harness::{Cluster, Scratch, short_or_full, until};
 use crate::workload::under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Number of leader kills; the second value applies with `BERTH_TEST_FULL`.
+/// Number of leader kills in a normal run, and in a run with `BERTH_TEST_FULL`.
 const LEADER_KILL_COUNT: usize = 2;
 const FULL_RUN_LEADER_KILL_COUNT: usize = 10;
 
-/// Number of writes sent right after a leader loss; the second value applies with `BERTH_TEST_FULL`.
+/// Number of writes sent right after a leader loss in a normal run, and in a run with `BERTH_TEST_FULL`.
 const LEADER_LOSSES: usize = 2;
 const FULL_RUN_LEADER_LOSSES: usize = 8;
 
-/// Number of times the leader is paused and resumed; the second value applies with `BERTH_TEST_FULL`.
+/// Number of times the leader is paused and resumed in a normal run, and in a run with `BERTH_TEST_FULL`.
 const LEADER_PAUSE_COUNT: usize = 1;
 const FULL_RUN_LEADER_PAUSE_COUNT: usize = 3;
 

@@ -10,7 +10,8 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 /// Timeout for a watch on a member that is installing a snapshot, allowing for a busy machine.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Exceeds the number of log entries retained after a snapshot.
+/// Number of log entries that the lagging member misses: more than the leader retains after a snapshot, so it
+/// must be sent a snapshot.
 const MISSED_ENTRIES: u64 = 6_400;
 const WRITERS: u64 = 8;
 

@@ -162,7 +162,7 @@ fn a_member_moves_to_another_address() {
     let id = cluster.id(through, at);
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
     let target = format!("/v2/members/{id}");
-    // The update is idempotent.
+    // Send the peer URL update twice, to check that it is idempotent.
     for _ in 0..2 {
         let updated = cluster.request_json(through, "PUT", &target, &body);
         assert_eq!((updated.status, updated.text().as_str()), (204, ""));

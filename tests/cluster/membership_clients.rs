@@ -118,7 +118,8 @@ fn member_commands_match_debian_etcdctl_output() {
     });
     let [(first, first_peer, mut first_process), (second, _, mut second_process)] =
         <[_; 2]>::try_from(members).unwrap();
-    // With both clients, update to the unchanged peer URL, then add a URL that is already in use.
+    // With both Debian's etcdctl and Berth's, update a member to its current peer URL, then try to add a
+    // member whose URL is already in use.
     for ctl in [&real, &ours] {
         let updated = ctl.ok(&["member", "update", &first, &first_peer]);
         assert_eq!(updated, format!("Updated member with ID {first} in cluster"));

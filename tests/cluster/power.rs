@@ -187,7 +187,8 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
         let stays = |at| cluster.log(at).contains("no other member has space");
         (0..3).any(stays).then_some(())
     });
-    // Check only now: followers keep forwarding writes until they learn that this leader's disk is full too.
+    // Check for the disk-full error only at this point: followers keep forwarding writes until they learn
+    // that the leader's disk is full too.
     for at in 0..3 {
         until("a refused write", Duration::from_secs(30), || {
             let refused = send(at, "PUT", "/new", "value=1");
@@ -211,7 +212,8 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
         },
     );
     assert_eq!(term(), first, "the leader changed");
-    // Free space on one follower is enough: leadership is transferred to it.
+    // Freeing disk space on one follower is enough to restore writes, because leadership is transferred to
+    // that follower.
     let leader = cluster.leader();
     std::fs::remove_file(&fillers[(leader + 1) % 3]).unwrap();
     until(

@@ -33,7 +33,7 @@ fn proxy_endpoints(at: SocketAddr) -> Option<Vec<String>> {
     Some(urls)
 }
 
-/// Starts a gateway to these members, with a short member list refresh interval.
+/// Starts `berth proxy` in front of the given members, with a short member list refresh interval.
 fn start_proxy(scratch: &Scratch, endpoints: &str, more: &[&str]) -> (Process, SocketAddr) {
     let at = loopback_address(free_port());
     let mut command = berth().command(&["proxy", "--endpoints", endpoints]);
@@ -76,7 +76,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     drop(stream);
     for victim in [1, 0] {
         cluster.kill(victim);
-        // Reads succeed immediately, because the gateway skips the dead member.
+        // Reads succeed immediately, because the proxy skips the dead member.
         let read = request(at, "GET", "/v2/keys/k", &[], b"").unwrap();
         assert_eq!(read.json()["node"]["value"], "1", "{}", read.text());
         if victim == 1 {
@@ -125,7 +125,7 @@ fn start_mock_member(response: &'static str) -> (SocketAddr, mpsc::Receiver<Vec<
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .collect();
-            // Ignore the gateway's member list refreshes.
+            // Do not report the proxy's periodic `/v2/members` requests to the test.
             if !head.is_empty() && !head[0].contains("/v2/members") && sender.send(head).is_err() {
                 return;
             }
@@ -245,7 +245,7 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
         Process::start(&mut command, &scratch.join("etcd.log"))
     };
     let first = ["--proxy", "on", "--initial-cluster", &list];
-    // The saved member list is used on restart, whatever the flags.
+    // After a restart the proxy uses the member list that it saved, regardless of its command-line flags.
     for args in [
         &first[..],
         &["--proxy", "on", "--initial-cluster", "x=http://127.0.0.1:1"],

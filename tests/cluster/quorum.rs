@@ -66,6 +66,6 @@ fn peer_messages_are_handled_without_waiting_for_a_tick() {
         }
     }
     println!("400 quorum reads through followers took {:?}", started.elapsed());
-    // If one message in four waited for a tick, this would take 20 s.
+    // The requests above would take 20 s if one peer message in four were delayed until the next Raft tick.
     assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }

@@ -1,5 +1,5 @@
-//! Records a history with clients that fail over between members and a watcher on each member. Members may
-//! join and leave during the recording.
+//! Records an operation history for consistency checking, using clients that fail over between members and a
+//! watcher on each member. Members may join and leave during the recording.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,7 +38,8 @@ const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(TTL + 10);
 const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 pub(crate) const BEGIN_KEY: &str = "/h/begin";
 pub(crate) const END_KEY: &str = "/h/end";
-/// Highest index that bootstrapping five members can consume. As in etcd, that is two per member plus one.
+/// Highest v2 store index that a five-member cluster can reach by bootstrapping alone. As in etcd, that is
+/// two per member plus one.
 const MAX_BOOTSTRAP_INDEX: u64 = 11;
 /// Timeout for the final event to reach every watcher.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -46,7 +47,8 @@ const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const DEPARTURE_KEY: &str = "/h/farewell";
 /// The shared key that a second watcher on each member long-polls, one event at a time.
 pub(crate) const POLLED_KEY: &str = "/h/0";
-/// Values from this one up are the final writes to the polled key, made after all clients have stopped.
+/// Values at or above this threshold mark the final writes to `POLLED_KEY`, made after all clients have
+/// stopped. They signal the long-polling watchers to exit.
 pub(crate) const MIN_FINAL_VALUE: u64 = 1_000_000_000_000;
 /// Key that fault injection code writes to probe whether the cluster accepts writes.
 pub(crate) const PROBE_KEY: &str = "/h/mark";
@@ -99,7 +101,8 @@ fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
     }
 }
 
-/// Parses a read of one key or all keys into an observation.
+/// Parses the response to a read of one key or all keys into an `Observation`: the values seen and the store
+/// index that they were read at.
 fn parse_observation(response: &Response, invoke: u64, quorum: bool, key: Option<&str>) -> Option<Observation> {
     let mut shown = BTreeMap::new();
     match response.status {
@@ -176,12 +179,12 @@ fn random_call(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Cal
     }
 }
 
-/// A watcher of a member.
+/// The two threads that record one member's watch events: a streaming watch and a long poll.
 struct Watcher {
     address: SocketAddr,
     /// The next index that the watcher expects.
     next: Arc<AtomicU64>,
-    /// Set once the member has left: the last index that it must have delivered.
+    /// Set once the watched member has left the cluster: the index up to which it must have delivered all watch events.
     left: Arc<Mutex<Option<u64>>>,
     thread: JoinHandle<WatchLog>,
     poller: JoinHandle<WatchLog>,
@@ -230,8 +233,8 @@ impl Recording {
         self.clients.lock().unwrap().push(address);
     }
 
-    /// Writes the departure marker and waits until the member's watcher receives it. Returns its index, up to
-    /// which the member must deliver all events.
+    /// Called before a member leaves the cluster: writes `DEPARTURE_KEY` and waits until that member's
+    /// watcher receives it. Returns the write's index, up to which the member must deliver all events.
     pub(crate) fn mark_departure(&self, address: SocketAddr) -> u64 {
         let index = until("the departure marker write", SETTLE_TIMEOUT, || {
             let client = *self.clients().iter().find(|client| **client != address)?;
@@ -248,7 +251,8 @@ impl Recording {
         index
     }
 
-    /// Removes a member that has exited after its departure marker: clients stop using it and its watcher exits.
+    /// Removes an exited member from the recording: clients stop using it and its watcher exits. `departure`
+    /// is the index returned by `mark_departure`.
     pub(crate) fn remove_member(&self, address: SocketAddr, departure: u64) {
         self.clients.lock().unwrap().retain(|client| *client != address);
         let watchers = self.watchers.lock().unwrap();
@@ -417,7 +421,8 @@ pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnO
     history
 }
 
-/// Waits for all leases to expire, then writes the final events. Returns the writes to the polled key.
+/// Waits for all leases to expire, then makes the final writes that signal the watchers to exit. Returns the
+/// writes to `POLLED_KEY`.
 fn write_final_events(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedRequest> {
     until("all leases to expire", LEASE_EXPIRY_TIMEOUT, || {
         let target = "/v2/keys/h/l?quorum=true";
@@ -454,7 +459,7 @@ pub(crate) fn assert_history_consistent(history: &History, cluster: &Cluster) {
     let clients: Vec<SocketAddr> = present.map(|at| cluster.client(at)).collect();
     let counts = verify_history(history, &clients).unwrap_or_else(|error| panic!("{error}"));
     println!("history: {counts:?}");
-    // A default run records for less than half as long as a full run.
+    // Require fewer operations without `BERTH_TEST_FULL`, since the test then runs for less than half as long.
     let min_count = berth_harness::short_or_full(20, 50);
     assert!(
         counts.acknowledged > 2 * min_count && counts.reads > min_count && counts.observations > min_count,
@@ -463,7 +468,8 @@ pub(crate) fn assert_history_consistent(history: &History, cluster: &Cluster) {
     assert_eq!(counts.undecided, 0, "the linearizability check was inconclusive");
 }
 
-/// Like `check`, but takes client addresses and returns an error instead of panicking.
+/// Checks the recorded history for consistency, and that the final state at each client address matches it.
+/// Returns an error instead of panicking.
 pub(crate) fn verify_history(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
     let counts = history.check()?;
     let end = history.final_state()?;

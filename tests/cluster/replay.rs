@@ -1,4 +1,4 @@
-//! Rebuilds the key state by replaying watch events, and checks all other observations against it.
+//! Rebuilds the store's contents by replaying recorded watch events, and checks the recorded reads against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub(crate) struct Observation {
     pub(crate) shown: BTreeMap<String, RegisterValue>,
 }
 
-/// The key state at some point of the replay.
+/// The store's keys and values, reconstructed from the watch events replayed so far.
 #[derive(Default)]
 struct ReplayedState {
     cells: BTreeMap<String, RegisterValue>,
@@ -59,7 +59,7 @@ impl ReplayedState {
         Ok(())
     }
 
-    /// Whether the observation is consistent with this state.
+    /// Whether a recorded read result is consistent with this replayed state.
     fn is_consistent_with(&self, observation: &Observation) -> bool {
         match &observation.key {
             Some(key) => !self.is_key_state_known(key) || self.cells.get(key) == observation.shown.get(key),
@@ -127,7 +127,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks that an index is missing from the events only if every watcher was notified of the gap or had left.
+    /// Checks that an index is missing from the recorded watch events only if every watcher either got "event
+    /// index cleared" for it or was watching a member that had left the cluster.
     fn check_gap_was_reported(&self, from: u64, to: u64) -> CheckResult {
         let recursive_watches = || {
             let all = self.watch_logs.iter();

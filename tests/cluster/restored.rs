@@ -44,7 +44,8 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
         let reported = metrics.contains("berth_health_failures_total{reason=\"other_cluster\"}");
         (response.status == 503 && reported).then_some(())
     });
-    // The member remembers the mismatch across a restart, even if no peer is reachable.
+    // After a restart, the restored member remembers that it does not belong to its old peers' cluster, even
+    // if no peer is reachable.
     cluster.stop(2);
     for other in [0, 1] {
         cluster.pause(other);
@@ -73,7 +74,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     });
 }
 
-/// Checks that a gateway skips the restored member, whichever member it tries first.
+/// Checks that `berth proxy` skips the member restored from a backup, whichever member it tries first.
 fn assert_gateway_skips_restored_member(cluster: &Cluster, scratch: &Scratch) {
     let at = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     let endpoints = [0, 1].map(|at| format!("http://{}", cluster.client(at))).join(",");

@@ -16,7 +16,8 @@ use crate::snapshot_large::{
 const LINK_KBIT_PER_SEC: u32 = 64_000;
 /// Snapshot bytes sent before the link is cut. The rest takes at least a second.
 const BYTES_BEFORE_CUT: u64 = 4 << 20;
-/// A longer round trip means the message was queued behind other data; the link itself adds half a second.
+/// Histogram bucket limit, in seconds, above which a peer round trip counts as slow, meaning that the message
+/// was queued behind other data. The throttled link alone adds half a second.
 const SLOW_RTT_BUCKET: &str = "0.8192";
 
 /// Reads one of a member's per-peer metrics.

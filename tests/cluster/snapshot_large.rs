@@ -13,8 +13,9 @@ use crate::workload::under_load;
 /// Value size in bytes, close to the request size limit.
 const VALUE_BYTES: usize = 400 << 10;
 const WRITERS: usize = 4;
-/// Snapshots (one per 1,000 entries) needed to compact the large writes out of the log, which retains 2,500
-/// entries behind a snapshot while all connected members are caught up. No-op writes trigger them.
+/// Number of snapshots needed before the large writes are compacted out of the Raft log. A snapshot is taken
+/// every 1,000 entries, and the log keeps 2,500 entries before it while all connected members are caught up.
+/// The test triggers them with no-op writes.
 const SNAPSHOT_COUNT: usize = 4;
 /// Timeout for one status request to a member.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +54,7 @@ pub(crate) fn write_data_and_compact_log(cluster: &Cluster, at: usize, bytes: us
         for _ in 0..WRITERS {
             scope.spawn(|| {
                 let mut connection = Connection::open(cluster.client(at));
-                // Avoid `until`, which would sleep twice as long as the writes take.
+                // Use a plain loop: the `until` polling helper would sleep for twice as long as the writes take.
                 while snapshots_saved(cluster, at) < expected {
                     assert!(started.elapsed() < INSTALL_TIMEOUT, "too few snapshots were saved");
                     for _ in 0..100 {

@@ -133,7 +133,7 @@ fn missing_srv_records_fail_startup_and_name_the_flag() {
     wait_healthy(&mut blue, client);
 }
 
-/// Starts a gateway that is given only the discovery domain.
+/// Starts `berth proxy` with only the DNS SRV discovery domain, and no member addresses.
 fn start_proxy(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, SocketAddr) {
     let at = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut command = berth().command(&["proxy", "--discovery-srv", "example.test"]);

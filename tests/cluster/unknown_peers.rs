@@ -18,7 +18,7 @@ const MESSAGE: u8 = 6;
 const QUERY: u8 = 13;
 const QUERY_RESPONSE: u8 = 14;
 
-/// Exceeds the number of peers that a member remembers.
+/// Number of fake peer IDs that the test connects with; more than a member keeps track of.
 const UNKNOWN_PEERS: u64 = 4_200;
 
 fn crc32c(bytes: &[u8]) -> u32 {

@@ -19,7 +19,8 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 /// The members' peer port and the rewriting proxies' port.
 const PEER_PORT: u16 = 2380;
 const PROXY_PORT: u16 = 12_380;
-/// Frame kinds that carry a version range: the peer handshake and the query.
+/// Peer protocol frame types whose payload includes the sender's supported version range: the handshake
+/// (`HELLO`) and the cluster information request (`QUERY`).
 const HELLO: u8 = 1;
 const QUERY: u8 = 13;
 /// Frame header size: length, checksum and kind.
@@ -187,8 +188,9 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
                 (transact(&cluster, at).status == 200).then_some(())
             });
         }
-        // A member that restarts while a peer is down does not know that peer's version. Earlier transactions
-        // prove support, even once compacted into a snapshot.
+        // A member that restarts while a peer is down does not know that peer's protocol version. It still
+        // accepts transactions, because earlier ones prove that all members support them, even after being
+        // compacted into a snapshot.
         for number in 0..50 {
             assert!(crate::workload::put(cluster.client(0), "/single", &number.to_string()).is_some());
         }

@@ -13,7 +13,8 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Exceeds the number of log entries retained after a snapshot.
+/// Number of writes that forces a lagging member to catch up by snapshot: more than the Raft log retains
+/// after compaction.
 const ENTRIES_TO_FORCE_SNAPSHOT: usize = 5_600;
 
 fn start_cluster(scratch: &Scratch, size: usize) -> Cluster {
@@ -85,7 +86,7 @@ fn run_workload(client: &V3JsonClient, key: &str) -> i64 {
             break;
         };
         last = revision(&deleted);
-        // Another writer may have compacted further.
+        // Ignore compaction errors: another writer may already have compacted to a later revision.
         drop(client.call("kv/compaction", &json!({"revision": last})));
         drop(client.call("maintenance/defragment", &json!({})));
     }
@@ -289,7 +290,7 @@ fn resumed_leader_serves_no_stale_reads() {
         cluster.pause(leader);
         let value = format!("new {round}");
         put(&short_timeout_client, "k", &value);
-        // These reads are queued in the member's sockets when it resumes.
+        // Send reads while the old leader is paused, so that they are already waiting in its sockets when it resumes.
         let range = json!({"key": base64("k")});
         let results = std::thread::scope(|scope| {
             let reads = [(); 8].map(|()| scope.spawn(|| old.call("kv/range", &range)));

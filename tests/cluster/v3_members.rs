@@ -1,4 +1,4 @@
-//! Multi-member v3 tests: auth tokens, learners, quorum loss and the gateway.
+//! Multi-member v3 tests: auth tokens, learners, quorum loss and gRPC forwarding by the proxy.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

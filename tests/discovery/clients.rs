@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Clients {
     all: Arc<Mutex<Vec<Process>>>,
-    /// Never sent on; dropping it stops the thread.
+    /// Dropping this sender stops the thread that supervises the clients. No message is ever sent.
     stop_sender: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }

@@ -10,10 +10,12 @@ use nix::sys::signal::Signal;
 
 use crate::clients::{Clients, netns_exec_args};
 
-/// Leader TTL in seconds. The last quarter is the margin for a busy machine to report that leadership is lost.
+/// TTL of the election leader's key, in seconds. A leader that cannot renew it has the last quarter of the
+/// TTL to report the loss of leadership, which must suffice on a busy machine.
 const TTL: &str = "8";
 
-/// Grace period for a resumed client to notice what it missed while paused. It takes no action before that.
+/// Time allowed for a candidate that resumes after SIGSTOP to notice leadership changes that it missed. It
+/// takes no action before it notices.
 const RESUME_GRACE: Duration = Duration::from_secs(2);
 
 /// The election candidates, one per host.
@@ -72,7 +74,8 @@ impl Candidates {
 }
 
 impl LeaderLog {
-    /// Samples each client twice: a claim that is unchanged also held while the other clients were sampled.
+    /// Records which candidates claim leadership. All are sampled twice and only unchanged claims count,
+    /// which proves that two such claims overlapped in time.
     fn observe(&mut self, names: &[String], clients: &mut [Process], paused_at: &mut [Option<Instant>]) {
         let mut sample = || {
             let all = names.iter().zip(clients.iter_mut()).zip(paused_at.iter_mut());

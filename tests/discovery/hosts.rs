@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::elections::Candidates;
 use crate::locks::LockContenders;
 
-/// Number of hosts; tolerates the loss of one.
+/// Number of test hosts. With three, the store keeps quorum when one fails.
 pub(crate) const HOSTS: u8 = 3;
 
 /// The DNS ports of each host's member and engine.
@@ -46,7 +46,7 @@ pub(crate) struct Hosts {
     _scratch: Scratch,
 }
 
-/// The members' URLs.
+/// Returns the store members' client URLs, separated by commas.
 fn member_client_urls(cluster: &Cluster) -> String {
     let urls = cluster.clients().into_iter().map(|at| format!("http://{at}"));
     urls.collect::<Vec<_>>().join(",")

@@ -8,9 +8,9 @@ use nix::sys::signal::Signal;
 
 use crate::clients::{Clients, netns_exec_args};
 
-/// The script run under the lock. Its `flock` is held until the last process with the file open exits, which
-/// exposes any process that outlives the lock. Arguments: the `flock` file, the acquisition log and the
-/// overlap log.
+/// The script that each client runs while it holds the distributed lock. It also takes a local `flock`, which
+/// stays held until all its processes exit, so the next holder detects any overlap. Arguments: the `flock`
+/// file, the acquisition log and the overlap log.
 const CRITICAL_SECTION: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
 [ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
 

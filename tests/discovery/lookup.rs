@@ -21,7 +21,8 @@ pub(crate) type AddressesByName = BTreeMap<String, BTreeSet<IpAddr>>;
 /// Lookup timeout, after which the server is retried or treated as unresponsive.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Interval between probes, which share the CPUs with the system under test.
+/// Interval between background service lookups. It limits their load, since they share the CPUs with the
+/// system under test.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
 /// Of every 256 probes, this many are HTTP listings; the rest are DNS queries.
 const HTTP_PROBES_PER_256: u8 = 8;
@@ -89,12 +90,12 @@ pub(crate) struct ProbeTargets {
 #[derive(Debug)]
 pub(crate) struct Prober {
     targets: Arc<Mutex<ProbeTargets>>,
-    /// Never sent on; dropping it stops the thread.
+    /// Dropping this sender stops the background lookup thread. No message is ever sent.
     stop_sender: Option<Sender<()>>,
     thread: Option<JoinHandle<ProbeResults>>,
 }
 
-/// The prober's results.
+/// Results of the background service lookups: the number of responses and any wrong addresses.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeResults {
     pub(crate) responses: u64,
@@ -103,7 +104,8 @@ pub(crate) struct ProbeResults {
 }
 
 impl Prober {
-    /// Must be called in a network namespace that can reach all servers.
+    /// Starts the background lookup thread. Must be called in a network namespace that can reach all HTTP and
+    /// DNS servers.
     pub(crate) fn start(owners: AddressOwners) -> Prober {
         let targets = Arc::new(Mutex::new(ProbeTargets::default()));
         let (stop_sender, stop_receiver) = channel();

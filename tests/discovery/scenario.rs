@@ -1,4 +1,5 @@
-//! Injects a seeded random sequence of faults and waits until every name resolves correctly again.
+//! Injects a seeded random sequence of faults and waits until every service and container name resolves
+//! correctly again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use crate::locks::LockContenders;
 use crate::lookup::{AddressesByName, ProbeResults, ProbeTargets, Prober, lookup_dns, lookup_http};
 use crate::owners::{AddressOwner, AddressOwners};
 
-/// Extra time allowed for a busy machine.
+/// Extra time allowed for name lookups to become correct after a fault, in case the test machine is busy.
 const BUSY_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum number of faults between two convergence checks.
 const MAX_FAULTS_PER_ROUND: usize = 4;

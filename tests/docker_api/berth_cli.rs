@@ -41,11 +41,12 @@ fn interactive_tty_sessions_work() {
     // The resize reaches the shell asynchronously through the engine, so poll for it.
     shell.send_keys("until test \"$(busybox stty size)\" = '21 65'; do :; done; echo now $((20+1))\r");
     shell.expect_output("\r\nnow 21\r");
-    // The process to be interrupted prints the marker itself: Ctrl-C would be lost until it is in the foreground.
+    // The child process prints `go` itself, which proves that it is in the foreground. A Ctrl-C sent any
+    // earlier would be lost.
     shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
     shell.expect_output("\r\ngo\r");
     shell.send_keys("\u{3}");
-    // Wait for the prompt: earlier input is discarded with the interrupted line.
+    // Wait for the shell prompt after Ctrl-C, because the shell discards any input typed before it.
     shell.expect_output("^C\r\n/ # ");
     shell.send_keys("echo $((40+2))\r");
     shell.expect_output("\r\n42\r");
@@ -226,7 +227,8 @@ fn check_inspect_and_events(bench: &TestBench) {
         "event=start",
     ];
     let args = [&["events", "--format", "{{.Type}} {{.Action}} {{.ID}}"][..], &since].concat();
-    // Both clients round `0s` down to a whole second, so an event appears only after its second has passed.
+    // Both `berth` and `docker` round `--until 0s` down to a whole second, so an event is listed only once
+    // the next second has started.
     let docker_output = until("the start event", TIMEOUT, || {
         Some(bench.docker.ok(&args)).filter(|text| !text.is_empty())
     });

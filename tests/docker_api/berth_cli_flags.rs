@@ -1,7 +1,7 @@
 //! `berth create FLAGS` and `docker create FLAGS` must produce the same container configuration.
 //!
-//! The table has one line per flag or pair of flags. `DIR` stands for the directory of input files and `~`
-//! for a space. Both clients must reject a line that starts with `!`.
+//! `cases/run_flags.txt` has one test case per line, each a flag or pair of flags. `DIR` stands for the
+//! directory of input files and `~` for a space. Both clients must reject a line that starts with `!`.
 
 use std::fs;
 
@@ -66,7 +66,7 @@ fn berth_and_docker_create_identical_containers() {
     if skip_on_reference("the command `berth`") {
         return;
     }
-    // The newest client: the older one does not know all flags.
+    // Use the newest Docker CLI, because the older one does not support all the flags under test.
     let bench = TestBench::start(&[], |clients| clients.into_iter().next().unwrap());
     let dir = bench.scratch.join("files");
     fs::create_dir(&dir).unwrap();

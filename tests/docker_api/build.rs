@@ -176,7 +176,8 @@ fn failed_build_reports_error_and_cleans_up() {
     bench.finish();
 }
 
-/// With an invalid `.dockerignore` it is unknown which files to exclude, and they may be secrets.
+/// An invalid `.dockerignore` must fail the build: otherwise files that it was meant to exclude, possibly
+/// secrets, could end up in the image.
 #[test]
 fn invalid_dockerignore_is_rejected_by_all_builders() {
     let bench = TestBench::new();

@@ -42,7 +42,8 @@ fn unsupported_buildkit_rpc_is_named_in_error() {
     bench.finish();
 }
 
-/// A Node.js script that submits an LLB graph. Such clients may give up without notifying the server.
+/// A Node.js script that submits a BuildKit LLB (low-level build) graph. LLB clients may abandon a build
+/// without notifying the server.
 const LLB_SOLVE_SCRIPT: &str = r#"
 const http = require('http'), http2 = require('http2');
 const field = (number, bytes) => Buffer.concat([Buffer.from([number << 3 | 2, bytes.length]), Buffer.from(bytes)]);

@@ -47,7 +47,7 @@ fn disconnected_clients_leak_no_sockets() {
         bench
             .docker
             .ok(&["run", "-d", "--name", "quiet", "app", "sleep", "1000"]);
-        // The baseline may still include the connections of `docker run`.
+        // This initial set of open sockets may still include connections from the preceding `docker run`.
         let before = engine_open_sockets(&bench);
         let new = || engine_open_sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();
@@ -59,7 +59,7 @@ fn disconnected_clients_leak_no_sockets() {
         assert!(new() >= clients.len());
         let last = clients.pop().unwrap();
         drop(clients);
-        // The remaining client may account for several sockets.
+        // Allow up to four extra sockets, because the one client that is still connected may use several.
         until("disconnected clients' sockets to close", DISCONNECT_TIMEOUT, || {
             (new() <= 4).then_some(())
         });

@@ -1,5 +1,5 @@
-//! The wall clock of the engine and keeper jumps by hours and days, and the monotonic clocks jump at each
-//! engine restart. Timers must still fire on time, with no busy loops.
+//! The wall clock seen by the engine and the keeper (container shim) jumps by hours and days, and the
+//! monotonic clocks jump at each engine restart. Timers must still fire on time, with no busy loops.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -26,7 +26,7 @@ const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 /// Timing tolerance: more than any delay on a busy machine, less than any clock jump.
 const TOLERANCE: Duration = Duration::from_secs(180);
 
-/// Controls the clocks of an engine and its keeper.
+/// Shifts the clocks seen by an engine and its keeper (container shim).
 struct Clocks {
     wall: File,
     scratch: Scratch,
@@ -68,8 +68,9 @@ impl Clocks {
         std::fs::write(self.scratch.join("others"), seconds.to_string()).unwrap();
     }
 
-    /// Wraps the binary so that it loads the clock-shifting library through `/etc/ld.so.preload` in a private
-    /// mount namespace. This also covers the keeper, which inherits no environment.
+    /// Wraps the `berth` binary so that it loads the clock-shifting library through `/etc/ld.so.preload` in a
+    /// private mount namespace. Unlike `LD_PRELOAD`, this also affects the keeper (container shim), which
+    /// inherits no environment.
     fn berth(&self) -> Berth {
         let dir = self.scratch.path().display();
         let library = self.scratch.join("shifted_clock.so");
@@ -375,7 +376,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     clocks.jump(0);
 }
 
-/// Checks that the engine and keeper stay idle after a clock jump in either direction.
+/// Checks that the engine and the keeper (container shim) do not spin the CPU after a clock jump in either direction.
 fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
     let keeper = crate::kills::keeper_pid(bench, "web");
     let processes = [bench.engine.id(), keeper.as_raw().unsigned_abs()];

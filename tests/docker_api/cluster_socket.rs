@@ -18,20 +18,20 @@ const QUICK_RUN_TESTS: &str =
 
 /// Tests that do not apply to the cluster socket; `docs/COMPATIBILITY.md` explains why.
 const EXCLUDED_TESTS: [&str; 10] = [
-    // Pruning requires a host name.
+    // Excluded because a prune request to the cluster socket must name a host.
     "networks::unused_networks_are_pruned",
     "volumes::volumes_are_created_listed_and_removed",
     "volumes::anonymous_volumes_are_removed_with_container_only_on_request",
-    // A bind mount ties a container to the client's host.
+    // Excluded because a bind mount forces the container to run on the client's host.
     "volumes::bind_volume_and_tmpfs_mount_options_work",
     "volumes::ps_filters_by_volume_and_missing_volumes_can_be_removed",
     "volumes::mount_propagation_follows_the_requested_mode",
     // The container's host has different namespaces and routes from the test process.
     "namespace_modes::host_namespaces_can_be_shared",
     "networks::invalid_network_operations_fail_with_specific_errors",
-    // The container status includes the host name.
+    // Excluded because the cluster socket adds the host name to the container's status text.
     "transcript::basic_docker_commands_work",
-    // This test inspects the engine process.
+    // Excluded because the test inspects the engine process directly.
     "logs::a_reader_that_pauses_gets_every_line",
 ];
 

@@ -58,7 +58,7 @@ fn commit_creates_image_from_container() {
         assert!(refused.stderr.contains("No such container"), "{}", refused.stderr);
         docker.ok(&["rm", "-f", "base", "runs"]);
         docker.ok(&["rmi", "made:2", "made:1"]);
-        // The shared base layer is kept for the base image.
+        // The base image still runs after the committed image is removed, because their shared layer is kept.
         assert_eq!(
             docker.ok(&["run", "--rm", "app", "cat", "/www/index.html"]),
             "hello from the container"

@@ -1,5 +1,6 @@
-//! A compromised front process: the test takes the front's end of the control socket and sends arbitrary
-//! data. The engine must stay up and return nothing but API responses.
+//! Simulates a compromised front process (the unprivileged process that serves API clients): the test takes
+//! its end of the control socket and sends arbitrary data to the privileged engine. The engine must stay up
+//! and return nothing but API responses.
 
 use std::fs;
 use std::io::{IoSlice, Read, Write};
@@ -20,7 +21,7 @@ use crate::{TestBench, skip_on_reference};
 /// Timeout for the engine to reject invalid input.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longer than the engine's timeout for reading a request header.
+/// Timeout for the engine to close stalled requests. Must exceed the engine's own timeout for reading a request header.
 const STALLED_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of file descriptors the engine accepts in one message.
@@ -39,7 +40,8 @@ const EXTRA_FD_ALLOWANCE: usize = 100;
 const VALID_HEADER: &str =
     r#"{"version":2,"verb":"Get","target":"/_ping","content_type":null,"upgrade":false,"length":0}"#;
 
-/// An attacker who controls the front process.
+/// Simulates an attacker who controls the front process, the unprivileged process that forwards API requests
+/// to the engine.
 struct Intruder {
     control: OwnedFd,
     stderr: OwnedFd,
@@ -335,7 +337,8 @@ fn half_open_requests_are_limited_and_time_out() {
     bench.finish();
 }
 
-/// The front process can keep a descriptor for the engine's end of a stream and clear the shared `O_NONBLOCK` flag.
+/// A compromised front process (the unprivileged API listener) can keep a copy of a socket that it passed to
+/// the engine and clear the shared `O_NONBLOCK` flag. The engine must still not block on that socket.
 #[test]
 fn front_process_cannot_block_the_engine() {
     if skip_on_reference("the processes of Berth's engine") {

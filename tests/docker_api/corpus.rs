@@ -339,7 +339,7 @@ fn compare_with_recordings(files: &mut BTreeMap<&str, Vec<Case>>, builder: Build
 
 #[test]
 fn dockerfile_corpus_matches_recorded_images() {
-    // Serve the files that cases download in a private network namespace.
+    // Enter a private network namespace for the HTTP server from which the test builds download files.
     enter_new_netns();
     let bench = TestBench::new();
     let archive = write_base_images(&bench);

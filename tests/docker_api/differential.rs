@@ -25,7 +25,7 @@ struct Case {
     line: String,
     /// dockerd's recorded exit code and output.
     transcript: String,
-    /// If Berth differs: the reason and Berth's output.
+    /// Set if Berth intentionally differs from dockerd in this case: the reason and Berth's expected output.
     deviation: Option<(String, String)>,
 }
 
@@ -39,7 +39,8 @@ const RACY_CLIENT_MESSAGES: [&str; 2] = [
 /// Berth's error text for unimplemented features.
 const NOT_SUPPORTED_MESSAGE: &str = "is not supported yet";
 
-/// Placeholder for a reason that a developer must fill in.
+/// Placeholder recorded when Berth's output differs from dockerd's. A developer must replace it with the
+/// reason for the difference.
 const MISSING_REASON_PLACEHOLDER: &str = "not explained";
 
 impl Case {

@@ -199,7 +199,7 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
             let _ = stream.read_to_end(&mut Vec::new());
         }
         let mut idle: Vec<TcpStream> = (0..MAX_TCP_CONNECTIONS).map(|_| connect()).collect();
-        // The next connection waits only until the idle ones time out.
+        // With the resolver at its TCP connection limit, a new connection is served as soon as the idle ones time out.
         let response = query_tcp(&mut connect(), &query);
         assert_eq!(summarize(&response), "whole 1");
         let ended = idle[0].read(&mut [0]);

@@ -45,7 +45,8 @@ fn container_can_have_a_tty() {
         shell.send_keys("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
         shell.send_keys("echo size: $(busybox stty size) on $(busybox tty)\r");
         shell.expect_output("size: 31 97 on /dev/pts/0\r");
-        // The process to be interrupted prints the marker itself: Ctrl-C would be lost until it is in the foreground.
+        // The child process prints `go` itself, which proves that it is in the foreground. A Ctrl-C sent any
+        // earlier would be lost.
         shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
         shell.expect_output("\r\ngo\r");
         shell.send_keys("\u{3}");

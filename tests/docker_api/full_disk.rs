@@ -79,7 +79,8 @@ fn full_disk_keeps_containers_running_and_is_recoverable() {
     docker.ok(&["run", "-d", "--name", "tells", "app", "sh", "-c", script]);
     docker.ok(&["create", "--name", "waits", "app", "sleep", "1000"]);
     let fill_file = small.disk.as_ref().unwrap().fill();
-    // Container records use reserved space, but starting a container needs free space for its files.
+    // Create and rename work on a full disk because container metadata is written to reserved space. Start
+    // fails because it needs free space for the container's files.
     docker.ok(&["create", "--name", "new", "app", "true"]);
     docker.ok(&["rename", "new", "renamed"]);
     let refused = docker.run(&["start", "waits"]);

@@ -16,7 +16,7 @@ fn a_container_whose_storage_hangs_does_not_hang_its_clients() {
     if skip_on_reference("a Berth-specific error message") {
         return;
     }
-    /// Just large enough for a filesystem.
+    /// Size of the test disk in MiB, just large enough to hold a filesystem.
     const DISK_SIZE_MIB: u64 = 16;
     let mut bench = TestBench::new();
     let disk = Disk::new(

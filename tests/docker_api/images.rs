@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn platform_aliases_are_accepted() {
     with_each_client(&[], |bench| {
         let docker = &bench.docker;
-        // For example `x86_64`, which image manifests call `amd64`.
+        // Use Rust's name for the CPU architecture, such as `x86_64`, which is an alias of `amd64` in image manifests.
         let platform = format!("linux/{}", std::env::consts::ARCH);
         let ran = docker.ok(&["run", "--rm", "--platform", &platform, "app", "echo", "ran"]);
         assert_eq!(ran, "ran");

@@ -95,7 +95,8 @@ fn container_has_standard_mounts_and_devices() {
         ("/etc/hosts", ""),
         ("/etc/hostname", ""),
     ] {
-        // The fifth field is the mount point, the fourth may look like one.
+        // Match only the fifth `mountinfo` field, the mount point. The fourth field (the mount's root) is
+        // also a path and could match by accident.
         let line = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some(target));
         let line = line.unwrap_or_else(|| panic!("no mount at {target} in\n{mounts}"));
         assert!(line.contains(expected), "{expected} is missing in {line}");

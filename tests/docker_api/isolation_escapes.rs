@@ -156,7 +156,7 @@ fn sensitive_kernel_interfaces_are_masked_or_read_only() {
             "ls /sys/firmware /sys/devices/virtual/powercap 2>/dev/null | grep -v : | grep . ; true",
             "",
         ),
-        // The cgroup `release_agent` escape, and cgroup writes in general.
+        // Creating or mounting cgroups must fail, which also blocks the `release_agent` container escape.
         ("(mkdir /sys/fs/cgroup/new) 2>/dev/null || echo refused", "refused"),
         (
             "(mount -t cgroup -o memory none /tmp) 2>/dev/null || echo refused",

@@ -32,7 +32,8 @@ fn build_recovers_from_engine_kill_at_every_step() {
     for round in 0..short_or_full(4, 5 * STEPS) {
         // Change a file in the context to invalidate the build cache.
         fs::write(dir.join("files/round"), round.to_string()).unwrap();
-        // Rotate through the steps, with a larger stride in the short run.
+        // Choose the build step at which to kill the engine: every step in turn with `BERTH_TEST_FULL`,
+        // otherwise every third.
         let step = 1 + (round * short_or_full(3, 1) + 1) % STEPS;
         let log = bench.scratch.join(&format!("build-{round}.log"));
         let mut build = bench.docker.command(&["build", "-t", "killed", &path]);
@@ -41,7 +42,7 @@ fn build_recovers_from_engine_kill_at_every_step() {
         until("a step to begin", TIMEOUT, || {
             build.output().contains(&mark).then_some(())
         });
-        // Vary how far into the step the kill lands.
+        // Vary the delay between the start of the build step and the engine kill.
         let kill_time = Instant::now() + Duration::from_millis(7 * (round as u64 % 5));
         until("the kill time", TIMEOUT, || (Instant::now() >= kill_time).then_some(()));
         bench.engine.kill();

@@ -16,14 +16,17 @@ use crate::kills::{Api, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
 use crate::stress::{HostResources, wait_for_baseline};
 use crate::{TestBench, skip_on_reference};
 
-/// Kills per start step, by default and with `BERTH_TEST_FULL` (over 200 kills in total).
+/// How many times the engine is killed at each step of a container start, by default and with
+/// `BERTH_TEST_FULL` (over 200 kills in total).
 const ROUNDS: usize = 1;
 const FULL_RUN_ROUNDS: usize = 19;
 
-/// Extra attempts for a step that no kill has hit yet; a step can be shorter than one poll.
+/// Maximum extra attempts to kill the engine during a container start step that all earlier kills missed. A
+/// step can be shorter than the polling interval.
 const MAX_EXTRA_ROUNDS: usize = 150;
 
-/// Maximum delay between observing a step and the kill, in nanoseconds. Shorter than the next step.
+/// Maximum delay between observing a container start step and killing the engine, in nanoseconds. It is
+/// shorter than the following step takes.
 const MAX_KILL_DELAY_NANOS: u64 = 200_000;
 
 /// Progress of a container start, as observed from the host.
@@ -33,14 +36,14 @@ enum StartStep {
     Requested,
     /// overlayfs has initialized its work directory.
     RootMounted,
-    /// The container's launch plan has been written to the journal.
+    /// The engine has written the container's launch configuration to its on-disk journal.
     PlanRecorded,
     /// Name resolution files such as `/etc/hosts` have been written.
     FilesWritten,
     CgroupCreated,
     /// The container's veth is attached to the bridge; ports are published next.
     NetworkCreated,
-    /// The keeper has spawned the container process.
+    /// The keeper (container shim) has spawned the container process.
     ProcessSpawned,
     /// The process has switched to the container's root filesystem.
     RootEntered,
@@ -68,7 +71,7 @@ impl StartStep {
     ];
 }
 
-/// The host paths that reveal a start's progress, and their state before the start.
+/// Tracks the progress of a container start by comparing files on the host with their state before the start.
 struct StartObserver {
     directory: PathBuf,
     journal: PathBuf,
@@ -153,7 +156,7 @@ impl StartObserver {
         self.process.as_deref().unwrap_or(Path::new("/nowhere")).join(name)
     }
 
-    /// Advances to the latest completed step and returns it.
+    /// Checks how far the container start has progressed and returns its latest completed step.
     fn poll(&mut self, acknowledged: &AtomicBool) -> StartStep {
         let acknowledged = acknowledged.load(Ordering::Acquire);
         while let Some(next) = StartStep::ALL.get(self.reached + 1)
@@ -275,7 +278,8 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
             } else {
                 fastrand::u64(..MAX_KILL_DELAY_NANOS)
             };
-            // A step too short to observe may still be hit by a delayed kill aimed at the previous step.
+            // Polling can miss a very short start step. To kill the engine during such a step, wait for the
+            // previous step and kill after a delay.
             let target_previous = attempt >= rounds && attempt % 2 == 1;
             let target = StartStep::ALL[index.saturating_sub(usize::from(target_previous))];
             let at = kill_engine_at_step(&mut bench, &api, keeper, round, target, Duration::from_nanos(delay));

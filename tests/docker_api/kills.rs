@@ -1,5 +1,5 @@
-//! `kill -9` of the engine and the keeper: acknowledged operations persist, and unacknowledged ones are
-//! applied fully or not at all.
+//! `kill -9` of the engine and the keeper (container shim): acknowledged operations persist, and
+//! unacknowledged ones are applied fully or not at all.
 #![allow(clippy::print_stdout, reason = "diagnostics belong in the test log")]
 
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ impl Api {
         response
     }
 
-    /// Returns `None` if the engine died. Any response must have the given status.
+    /// Sends a request and asserts the response status. Returns `None` if the engine died before responding.
     fn try_request(&self, method: &str, target: &str, body: &str, status: u16) -> Option<Response> {
         let response = self.request(method, target, body).ok()?;
         assert_eq!(response.status, status, "{method} {target}: {}", response.text());
@@ -269,7 +269,8 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
     fastrand::seed(berth_harness::seed(1));
     let mut kills_by_step = std::collections::BTreeMap::new();
     for round in 0..kill_round_count() {
-        // Target each step in turn, at a random time during it or shortly after.
+        // Each round kills the engine in a different container lifecycle step, at a random time during the
+        // step or shortly after it.
         let index = usize::try_from(round).unwrap() % LifecycleStep::ALL.len();
         let span = u64::try_from(times[index].as_micros()).unwrap() * 12 / 10;
         let pause = Duration::from_micros(fastrand::u64(..span));
@@ -385,7 +386,8 @@ fn engine_survives_keeper_kill_and_applies_restart_policies() {
     docker.ok(&["start", "plain"]);
     let second = keeper_pid(&bench, "plain");
     assert_ne!(second, first);
-    // Kill both the engine and the keeper: the next engine finds no keeper and no exit events.
+    // Kill both the engine and the keeper (container shim), so that the restarted engine cannot learn how the
+    // containers exited.
     bench.engine.kill();
     kill(second, Signal::SIGKILL).unwrap();
     bench.engine.restart();

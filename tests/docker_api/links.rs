@@ -74,7 +74,8 @@ fn assert_link_variables(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
     let environment = docker.ok(&["exec", "web", "sh", "-c", "tr '\\0' '\\n' < /proc/1/environ"]);
     let mut link_variables: Vec<&str> = environment.lines().filter(|line| line.starts_with("MY_DB_")).collect();
-    // The position of the user's variable among the link variables is unspecified.
+    // Sort the user's own environment variable first, because its position among the variables added by
+    // `--link` is unspecified.
     link_variables.sort_unstable_by_key(|line| !line.contains("SECRET2"));
     assert_eq!(
         link_variables,

@@ -45,7 +45,7 @@ impl ThreeHostFixture {
         }
     }
 
-    /// Runs the service on a host. It responds with `reply`.
+    /// Runs an HTTP server container named `redis` on the given host. It serves `reply` at `/who`.
     fn run_service_on_host(&self, host: usize, reply: &str) {
         let script = format!("echo {reply} >/www/who; exec httpd -f -p 6379 -h /www");
         let args = ["run", "-d", "--name", "redis", "-p", "7000:6379", "app", "sh", "-c"];
@@ -105,7 +105,7 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     });
     assert_eq!(fetch_via_link(&fixture.engines[0], "web").ok(), "second");
     assert_link_hosts_and_env(&fixture.engines[0]);
-    // Move the service. A request made in the meantime waits until it is back.
+    // Move the linked service to another host. A request made in the meantime waits until the service is running again.
     fixture.engines[1].docker.ok(&["rm", "-f", "redis"]);
     fixture.wait_for_registration(false);
     std::thread::scope(|scope| {

@@ -137,8 +137,8 @@ fn log_burst_reaches_syslog_across_engine_crash() {
 fn follow_survives_rotation_of_a_single_log_file() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    // The container waits for the reader after every ten lines, because a reader that falls a whole file
-    // behind loses that file.
+    // The container waits for the `logs -f` client after every ten lines, because rotation would discard
+    // unread lines if the client fell a whole log file behind.
     let ack_dir = bench.scratch.join("heard");
     std::fs::create_dir(&ack_dir).unwrap();
     let script = "until test -e /heard/0; do sleep 0.1; done; for n in $(seq 1 300); do echo $n; \

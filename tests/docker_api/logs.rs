@@ -171,7 +171,7 @@ fn a_reader_that_pauses_gets_every_line() {
     bench.finish();
 }
 
-/// Whether the engine has a log open.
+/// Whether the engine process has a container log file open.
 fn has_log_open(bench: &TestBench) -> bool {
     let open = std::fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap();
     let mut open = open.flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());

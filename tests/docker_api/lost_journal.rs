@@ -1,5 +1,5 @@
-//! The engine's journal is moved away: running containers keep running, and both running and stopped ones are
-//! recovered.
+//! Loss of the engine's journal (its on-disk container state): running containers keep running, and both
+//! running and stopped ones are recovered.
 
 use crate::{TestBench, skip_on_reference};
 
@@ -48,7 +48,8 @@ fn containers_survive_loss_of_the_journal() {
     assert_eq!(docker.ok(&["ps", "-aq"]), "");
     let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     assert_eq!(process_name(), "sleep\n");
-    // Engine shutdown does not stop the unknown containers either. Restoring the journal restores the original state.
+    // Engine shutdown also leaves running the containers that it has no record of. Putting the journal
+    // directory back restores their original state.
     bench.engine.stop();
     assert_eq!(process_name(), "sleep\n");
     std::fs::remove_dir_all(data.join("journal")).unwrap();

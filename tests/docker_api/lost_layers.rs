@@ -94,7 +94,8 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     docker.ok(&["start", "-a", "made"]);
     docker.ok(&["rm", "made", "ended"]);
     docker.ok(&["rmi", "app"]);
-    // This engine started without the layer and does not track it; the next one garbage-collects it as unreferenced.
+    // The engine started while the layer was missing and does not track it. After a restart it
+    // garbage-collects the layer as unreferenced.
     bench.engine.kill();
     bench.engine.restart();
     assert!(!layer.exists(), "an unreferenced layer is left");

@@ -145,7 +145,7 @@ fn another_containers_namespaces_can_be_joined() {
             network.starts_with("first\nfirst\n") && network.contains(&address),
             "{network}"
         );
-        // An exec process in the joining container sees the same processes.
+        // `docker exec` in a container that joined another's PID namespace sees the processes of both containers.
         docker.ok(&[
             "run",
             "-d",

@@ -1,4 +1,5 @@
-//! PID reuse: the engine must never touch an unrelated process that has taken the PID of a dead container or keeper.
+//! PID reuse: the engine must never touch an unrelated process that has taken the PID of a dead container or
+//! keeper (container shim).
 
 use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
@@ -116,7 +117,7 @@ impl PidNamespace {
         bystander
     }
 
-    /// The parent of a process.
+    /// Returns the parent PID of a process in this PID namespace.
     fn parent_pid(&self, pid: u32) -> u32 {
         let parent = self.run_script(&format!("sed -n 's/^PPid:\\t//p' /proc/{pid}/status"));
         parent.ok().parse().unwrap()
@@ -188,7 +189,7 @@ fn assert_exited(bench: &TestBench, name: &str, code: &str, bystander: &Bystande
     bystander.assert_untouched();
 }
 
-/// Creates a separate root filesystem for the bystander process.
+/// Creates a separate root filesystem for the unrelated process that reuses the container's PID.
 fn bystander_rootfs(bench: &TestBench) -> std::path::PathBuf {
     let root = bench.scratch.join("other");
     std::fs::create_dir(&root).unwrap();
@@ -230,8 +231,8 @@ fn process_reusing_dead_container_pid_is_untouched() {
         namespace.wait_for_exit(first);
         let bystander = namespace.spawn_bystander(first);
         assert_exited(&bench, "first", "137", &bystander);
-        // A container exits while the engine is down, and the keeper records its status. An exec process in
-        // another, running container exits too.
+        // A container exits while the engine is down, and the keeper (container shim) records its exit
+        // status. An exec process in another, running container exits too.
         let second = start_container(&bench, "second");
         docker.ok(&["exec", "-d", "beside", "sleep", "2000"]);
         let find = "grep -l 2000 /proc/[0-9]*/cmdline | grep -v /$$/ | cut -d/ -f3";
@@ -281,7 +282,8 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         let keeper = namespace.parent_pid(first);
         bench.engine.kill();
         namespace.kill(keeper);
-        // Without a keeper the exit status of `first` is lost. `second` runs until the next engine kills it.
+        // With the keeper (container shim) dead, the exit status of container `first` is lost. Container
+        // `second` runs until the restarted engine kills it.
         namespace.kill(first);
         let bystanders = [namespace.spawn_bystander(first), namespace.spawn_bystander(keeper)];
         bench.engine.restart();

@@ -226,7 +226,8 @@ fn ports_follow_a_container_from_network_to_network() {
         }
     };
     assert_reachable();
-    // The ports move to the other regular network, not to the internal one.
+    // After the disconnect, the published ports forward to the container's remaining regular network, not to
+    // its `--internal` one.
     docker.ok(&["network", "connect", "closed", "web"]);
     docker.ok(&["network", "connect", "two", "web"]);
     docker.ok(&["network", "disconnect", "one", "web"]);
@@ -243,7 +244,8 @@ fn ports_follow_a_container_from_network_to_network() {
     docker.ok(&["network", "disconnect", "two", "web"]);
     assert_eq!(docker.ok(&["port", "web"]), "");
     assert_port_closed(fixed);
-    // The port is free in the meantime. If another process takes it, `network connect` fails and is rolled back.
+    // The host port is released while the container has no network to publish it from. If another process
+    // takes the port, `network connect` fails and is rolled back.
     if !skip_on_reference("dockerd 20.10 keeps an endpoint that it could not connect") {
         let other = TcpListener::bind(format!("127.0.0.1:{fixed}")).unwrap();
         crate::networks::assert_fails(docker, &["network", "connect", "one", "web"], "already");

@@ -13,7 +13,8 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 /// Timeout for a local TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// dockerd 20.10 allocates different ports for IPv4 and IPv6, and needs its userland proxy for IPv6.
+/// Skips the test on dockerd 20.10, which allocates different host ports for IPv4 and IPv6 and needs its
+/// userland proxy for IPv6.
 fn skip_on_dockerd() -> bool {
     skip_on_reference("dual-stack ports as in dockerd 23.0 and later")
 }
@@ -86,7 +87,7 @@ fn each_publish_form_binds_only_its_address_families() {
             .docker
             .ok(&["ps", "--filter", "name=random", "--format", "{{.Ports}}"]);
         for address in [format!("0.0.0.0:{port}->80/tcp"), format!("::]:{port}->80/tcp")] {
-            // Debian's client writes `:::PORT`.
+            // Debian's Docker CLI prints the IPv6 wildcard address as `:::PORT` instead of `[::]:PORT`.
             assert!(listed.replace(", :::", ", [::]:").contains(&address), "{listed}");
         }
         let fixed = free_port();
@@ -231,7 +232,7 @@ fn published_udp_port_works_over_ipv6() {
     let inside = bind_udp_in_container(&bench, "sink", 7000);
     inside.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = [0; 16];
-    // Use many clients; the relay keeps a session for each of them for a while.
+    // Send from many UDP clients: the engine's userspace port relay keeps a temporary session for each one.
     for number in 0..300_u32 {
         let payload = &number.to_le_bytes();
         let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).unwrap();

@@ -17,7 +17,7 @@ pub(crate) const PRIVILEGE_SPLIT_FLAG: &str = "--privilege-split";
 /// Timeout for the engine or the front process to notice that the other has exited.
 const EXIT_DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// PIDs of the engine's children that were started as front processes (`__front`).
+/// Returns the PIDs of the engine's front processes (`__front`), the unprivileged children that serve API clients.
 fn front_pids(engine: u32) -> Vec<u32> {
     let all = fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     all.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
@@ -257,8 +257,8 @@ fn engine_and_front_exit_together_and_containers_survive() {
     bench.finish();
 }
 
-/// The kernel kills the front process when the engine dies; otherwise a hung one would keep the listening
-/// sockets from the next engine.
+/// The kernel kills the front process (the unprivileged API listener) when the engine dies. Otherwise a hung
+/// front process would hold the listening sockets and the next engine could not bind them.
 #[test]
 fn hung_front_process_dies_with_its_engine() {
     if skip_on_reference("kills of Berth's processes") {

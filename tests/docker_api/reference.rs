@@ -1,6 +1,7 @@
-//! The daemon under test: Berth's engine or, if `REFERENCE` is set, the real dockerd, which must pass the
-//! same assertions. `REFERENCE=dockerd` starts one per test and `REFERENCE=unix:///path` uses an existing
-//! empty one. `REFERENCE=cluster` uses one host's cluster socket, with all containers on a second host.
+//! The daemon under test: Berth's engine or, if `REFERENCE` is set, another daemon that must pass the same
+//! assertions. `REFERENCE=dockerd` starts a real dockerd per test, and `REFERENCE=unix:///path` uses an
+//! existing empty one. `REFERENCE=cluster` starts a two-host Berth cluster: tests use the first host's
+//! cluster socket, and all containers run on the second.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -89,7 +90,8 @@ impl Daemon {
         format!("unix://{}", self.socket().display())
     }
 
-    /// Tears down the engine and fails if any resource leaked. A reference dockerd is only emptied.
+    /// Tears down Berth's engine and fails if any resource leaked. A real dockerd is only cleaned up, without
+    /// a leak check.
     pub(crate) fn finish(&mut self) {
         match self {
             Self::Berth(engine) => {

@@ -1,5 +1,5 @@
-//! A container with a health check is registered only while the check passes, whether it was set by a label,
-//! a variable or Docker's health check.
+//! A container with a health check is registered as a service only while the check passes. The check can be
+//! defined by a label, an environment variable or Docker's own health check settings.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ const CASES: [HealthCheckCase; 6] = [
         make_healthy: "touch /well",
         make_unhealthy: "busybox rm /well",
     },
-    // A TTL check fails when the container stops touching the file.
+    // A TTL health check fails when the container stops touching its heartbeat file (`/alive`).
     HealthCheckCase {
         name: "ttl",
         flags: &["-l", "berth.check.ttl=3s/alive"],
@@ -50,7 +50,8 @@ const CASES: [HealthCheckCase; 6] = [
         make_healthy: "httpd -p 80 -h /www",
         make_unhealthy: "busybox killall httpd",
     },
-    // The script gets `SERVICE_IP` and `SERVICE_PORT`. The Docker health check must pass too.
+    // The check script receives the environment variables `SERVICE_IP` and `SERVICE_PORT`. Both the script
+    // and the Docker health check must pass.
     HealthCheckCase {
         name: "both",
         flags: &[
@@ -89,7 +90,7 @@ fn only_healthy_containers_are_registered() {
         let line = ["run", "-d", "--name", name, "--expose", "80"];
         docker.ok(&[&line, &fast_check_flags[..], case.flags, &["app", "sleep", "1000"]].concat());
     }
-    // After its first failed probe, no container may be registered.
+    // Every container fails its first health probe, so none may be registered yet.
     for name in CASES.iter().map(|case| case.name) {
         let log = ["inspect", "-f", "{{len .State.Health.Log}}", name];
         until("the first probe", TIMEOUT, || (docker.ok(&log) != "0").then_some(()));
@@ -131,7 +132,8 @@ fn invalid_check_labels_are_rejected_by_name() {
         assert_ne!(refused.code, 0, "{label}");
         assert!(refused.stderr.contains(expected), "{}", refused.stderr);
     }
-    // An invalid variable may come from a third-party image, so it is logged rather than rejected.
+    // An invalid `SERVICE_CHECK_*` environment variable may come from a third-party image, so the engine logs
+    // it instead of rejecting the container.
     let variable = "SERVICE_CHECK_INTERVAL=often";
     bench.docker.ok(&[
         "run", "-d", "--name", "web", "--expose", "80", "-e", variable, "app", "sleep", "1000",

@@ -110,7 +110,7 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     });
     assert_eq!(fetch(local, &["--link", "db:db"], "db").stdout, "");
     assert_eq!(fetch(remote, &[], "db.berth").ok(), "there");
-    // A local instance is resolved even when other hosts have unreachable ones.
+    // The service name resolves to the instance on this host, even when other hosts have unreachable instances.
     run_http_server(local, "db", &["--expose", "80"], "here");
     assert_eq!(fetch(local, &[], "db.berth").ok(), "here");
     assert_eq!(

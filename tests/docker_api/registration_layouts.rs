@@ -11,7 +11,7 @@ use crate::{berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the keys under a directory. In some layouts the values are JSON.
+/// Returns the store's keys under a v2 directory, with their values parsed as JSON where possible.
 fn read_directory_entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
     let found = lookup(store, directory).unwrap_or_default();
     let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
@@ -25,7 +25,8 @@ fn wait_for_entries(store: &Store, directory: &str, expected: &[(String, Value)]
     });
 }
 
-/// The expected keys for the container `one` under each layout's directory.
+/// Returns, for each `--registry-layout`, its directory in the store and the keys and values expected there
+/// for the container `one`.
 fn expected_entries(id: &str, address: &str, note: &str) -> [(&'static str, Vec<(String, Value)>); 3] {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     let document = json!({

@@ -9,7 +9,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum time a start waits for the registration. On a very busy machine it may time out.
+/// Maximum time a container start waits for its service registration to be written. A very busy machine may exceed it.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn run_service_container(bench: &TestBench, name: &str, args: &[&str]) {
@@ -41,7 +41,8 @@ fn container_is_registered_when_start_returns() {
     assert_registered_after("one", &|| drop(bench.docker.ok(&["restart", "-t", "0", "one"])));
     bench.docker.ok(&["pause", "two"]);
     assert_registered_after("two", &|| drop(bench.docker.ok(&["unpause", "two"])));
-    // A start does not wait if the container exits immediately or the store is known to be unavailable.
+    // A container start does not wait for registration if the container exits immediately or the store is
+    // known to be unavailable.
     run_service_container(&bench, "short", &["app", "true"]);
     store.kill();
     until("the store outage to be logged", TIMEOUT, || {

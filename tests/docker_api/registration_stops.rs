@@ -81,7 +81,7 @@ fn open_connections_drain_before_the_stop_signal() {
         connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
         connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     }
-    // `docker kill` cuts the drain short.
+    // `docker kill` interrupts a `docker stop` that is waiting for open connections to drain.
     let mut stopped = spawn_docker(&bench, &["stop", "web"]);
     until("the key to be removed", TIMEOUT, || {
         (!is_registered(&store)).then_some(())
@@ -112,7 +112,8 @@ fn container_is_deregistered_before_the_stop_signal() {
         let signalled = bench.docker.run(&["exec", "web", "ls", "/asked"]);
         (signalled.code == 0).then_some(())
     });
-    // On a very busy machine the wait for the announcer may time out first.
+    // On a very busy machine, the stop may time out waiting for deregistration and send the signal anyway;
+    // the engine logs that.
     assert!(!is_registered(&store) || bench.engine.log().contains(DEREGISTRATION_TIMEOUT_LOG));
     bench.docker.ok(&["kill", "web"]);
     stopped.wait().unwrap();

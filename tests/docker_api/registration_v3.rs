@@ -1,6 +1,6 @@
 //! CoreDNS and Traefik 2 and 3 discover containers in the v3 keyspace.
 //!
-//! Debian packages neither, so the test replays the lookup of CoreDNS's etcd plugin. Set
+//! Debian packages neither CoreDNS nor Traefik, so the test imitates the lookup of CoreDNS's etcd plugin. Set
 //! `BERTH_COREDNS=/path` and `BERTH_TRAEFIK=/path` to also run the real programs.
 
 use std::collections::BTreeSet;
@@ -87,7 +87,7 @@ impl CoreDns {
         }))
     }
 
-    /// Waits until the name resolves to these records' addresses and has as many SRV records.
+    /// Waits until CoreDNS resolves `name` to the addresses in `records` and returns one SRV record for each.
     fn wait_for_records(&self, name: &str, records: &[Value]) {
         let Some((_, port)) = &self.0 else {
             return;

@@ -1,4 +1,4 @@
-//! `berth why` for containers on a real engine.
+//! Tests `berth why`, which explains why a container is or is not registered as a service, against a real engine.
 
 use std::time::Duration;
 

@@ -410,7 +410,8 @@ fn pull_resumes_after_dropped_connections() {
     }
     let bench = TestBench::new();
     let image = LargeImage::new(&bench);
-    // The image config is a blob too, so it uses up one of the four faults.
+    // Inject four dropped connections. The download of the image config blob uses up one, so the layer
+    // download resumes three times.
     image.drop_connections_after(5 << 20, 4);
     bench.docker.ok(&["pull", &image.name]);
     assert_eq!(image.resumed_requests(), 3);

@@ -14,7 +14,7 @@ use crate::{TestBench, skip_on_reference};
 /// Timeout for a pull, which may write a million files.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Memory the engine may use for two layers in progress, in KiB.
+/// Maximum growth of the engine's memory use while it pulls two layers at once, in KiB.
 const MAX_MEMORY_GROWTH_KIB: u64 = 2 * (4 << 10);
 
 /// Builds a tar header for a regular file.

@@ -92,7 +92,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
     bench.engine.restart();
     let names = || bench.docker.ok(&["ps", "-a", "--format", "{{.Names}}"]);
     until("the removal to finish", TIMEOUT, || (names() == "kept").then_some(()));
-    // The other container keeps its volume.
+    // The container that was not removed keeps its anonymous volume.
     let volumes = bench.docker.ok(&["volume", "ls", "-q"]);
     assert_eq!(volumes.lines().count(), 1, "{volumes}");
     // A rejected `rm -v` deletes no volumes, neither now nor in a later removal.

@@ -78,7 +78,8 @@ fn restart_policies_restart_exited_containers() {
     });
 }
 
-/// The cause of the start failure, a missing layer, is temporary.
+/// The automatic restart fails because an image layer is temporarily missing; the engine must report the
+/// error and retry.
 #[test]
 fn failed_restart_is_retried_and_reports_the_error() {
     if skip_on_reference("Berth's data directory") {
@@ -204,7 +205,8 @@ fn containers_start_in_dependency_order_after_reboot() {
     bench.engine.stop();
     bench.engine.restart();
     for name in names {
-        // A start that failed would count as a restart.
+        // A restart count of 0 proves that the container started on the first attempt, since a failed start
+        // counts as a restart.
         wait_for_state(&bench, name, "running 0 0");
     }
     for name in names.into_iter().rev() {

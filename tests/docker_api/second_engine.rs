@@ -1,5 +1,5 @@
-//! A second engine on the same host: resources of the first are rejected by name, and following the error's
-//! advice lets both run.
+//! Two engines on one host: the second refuses to start with the first one's bridge, nftables table or
+//! cgroup. Its error names the conflict, and following the error's advice lets both run.
 
 use berth_harness::{Process, Scratch, until};
 
@@ -89,7 +89,8 @@ fn second_engine_cannot_use_resources_of_the_first() {
         "{stderr}"
     );
     assert_eq!(pid(&bench), before);
-    // The first engine still owns its resources after it dies, so nothing blocks its restart.
+    // The first engine's resources stay reserved after it dies, so a second engine cannot take them and block
+    // its restart.
     bench.engine.kill();
     assert_all_rejected(&second, ", which has exited");
     bench.engine.restart();

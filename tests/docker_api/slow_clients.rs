@@ -120,7 +120,8 @@ fn start_waits_for_upload_into_the_container() {
     let api = Api::new(&bench);
     std::thread::scope(|scope| {
         let start = scope.spawn(|| api.expect_status("POST", "/containers/box/start", "", 204));
-        // Run three other containers; a start that did not wait would have finished by then.
+        // Run three other containers to let time pass: the pending start would finish meanwhile if it were
+        // not waiting for the upload.
         for _ in 0..3 {
             docker.ok(&["run", "--rm", "app", "true"]);
         }

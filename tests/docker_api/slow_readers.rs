@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Output size that exceeds all buffers between the process and the client, in bytes.
 const LARGE_OUTPUT_BYTES: usize = 20_000_000;
 
-/// Output size that still lets a process exit while its client reads nothing.
+/// Output size in bytes that fits in the buffers, so that a process can write it all and exit while its
+/// client reads nothing.
 const BUFFERED_OUTPUT_BYTES: usize = 600_000;
 
 /// More events than the buffers between the engine and the client can hold.
@@ -149,7 +150,8 @@ fn engine_shutdown_flushes_output_or_reports_truncation() {
     let reasons = ["the engine stops", "the engine is shutting down"];
     assert!(reasons.iter().any(|reason| stderr.contains(reason)), "{stderr}");
     let exited = exited.read_all();
-    // The unprivileged front process cannot enlarge the socket buffer to hand the remaining output to the kernel.
+    // Skip this check under privilege separation: the unprivileged API process cannot enlarge the socket
+    // buffer, so it cannot flush the remaining output at shutdown.
     if std::env::var_os("BERTH_TEST_FRONT").is_none() {
         assert_eq!(exited, (BUFFERED_OUTPUT_BYTES, Some(0), String::new()));
     }

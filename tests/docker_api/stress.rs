@@ -110,7 +110,7 @@ fn bridge_ports(bench: &TestBench) -> BTreeSet<String> {
     found
 }
 
-/// Returns the engine's PID and those of its children, such as the keeper.
+/// Returns the engine's PID and those of its children, such as the keeper (container shim).
 fn process_and_children(process: u32) -> Vec<u32> {
     let mut found = vec![process];
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -255,7 +255,8 @@ fn many_concurrent_containers_leak_nothing() {
     let bench = TestBench::new();
     let api = Api::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
-    // Warm up: the first container starts the keeper and allocates database pages.
+    // Warm up before recording the baseline: the first container starts the keeper (container shim) and
+    // allocates database pages.
     bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);

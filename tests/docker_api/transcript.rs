@@ -1,4 +1,4 @@
-//! The commands from the introduction, run as a user would type them.
+//! Tests the basic `docker` commands from the documentation's introduction, run as a user would type them.
 
 use std::net::SocketAddr;
 use std::process::Command;

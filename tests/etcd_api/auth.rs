@@ -17,7 +17,7 @@ const WRONG_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpiYWQ=");
 const ALICE_AUTH: (&str, &str) = ("Authorization", "Basic YWxpY2U6cHc=");
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// Long enough for a request queued behind all pending password hashes on a busy machine.
+/// Request timeout; long enough for a request queued behind all pending password hashes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 fn send(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
@@ -99,7 +99,7 @@ fn users_and_roles_survive_restart() {
     );
 }
 
-/// More entries than the Raft log retains after a snapshot.
+/// Number of Raft entries that the lagging member misses: more than the log retains, so that it needs a snapshot.
 const MISSED_ENTRIES: usize = 6_400;
 const WRITERS: usize = 16;
 

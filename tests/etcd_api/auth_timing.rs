@@ -15,14 +15,15 @@ use crate::{Member, on_berth, print_summary};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// Rounds before the first comparison, and the round by which the times must have converged.
+/// Minimum and maximum number of measurement rounds. The CPU times of all kinds of credentials must converge
+/// within the maximum.
 const MIN_ROUNDS: usize = 6;
 const MAX_ROUNDS: usize = 250;
-/// Maximum ratio between the cases' minimum times. Tight enough to detect a fraction of a hash, although a
-/// whole hash is what must be hidden.
+/// Maximum ratio between the best CPU times of any two kinds of credentials. Tight enough to detect a
+/// difference of a fraction of one password hash.
 const MAX_TIME_RATIO: f64 = 1.12;
-/// A request without a hash must take less than this fraction of one with a hash, which proves that the test
-/// measures hashing.
+/// A request without credentials must take less than this fraction of the CPU time of one that hashes a
+/// password, which proves that the test measures hashing.
 const MAX_NO_HASH_FRACTION: f64 = 0.5;
 
 /// The kinds of credentials that are compared.

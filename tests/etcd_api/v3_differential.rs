@@ -44,7 +44,7 @@ impl EtcdAndBerth {
     }
 }
 
-/// Picks from a key set small enough that etcd's sort is stable.
+/// Picks a random key from a small set, because etcd's sort of range results is only stable for few keys.
 fn random_key(rng: &mut Rng) -> String {
     base64(
         rng.choice([&b"a"[..], b"a/1", b"a/2", b"b", b"b\xff", b"c", b"\0"])

@@ -208,7 +208,7 @@ fn watch_loop_misses_no_events_under_concurrent_writes() {
     });
 }
 
-/// etcd bug: it sends the delete event twice.
+/// Checks that Berth does not have etcd's bug of sending a delete event twice to a streaming watch.
 #[test]
 fn streaming_watch_gets_each_delete_event_once() {
     on_berth(|member| {
@@ -248,7 +248,8 @@ fn historical_watches_match_keys_like_live_watches() {
     });
 }
 
-/// etcd bug: it drops the slow watcher but leaves the response open.
+/// A watcher that reads too slowly must see its response end. etcd has a bug here: it drops the watcher but
+/// leaves the response open.
 #[test]
 fn slow_watcher_gets_gapless_prefix_then_eof() {
     on_berth(|member| {

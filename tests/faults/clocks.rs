@@ -24,8 +24,8 @@ struct LeaseTracker {
     earliest_expiry: BTreeMap<u64, Instant>,
     /// Total downtime, measured from the last write before each restart to the first write after it.
     outage: Duration,
-    /// Time of the last heartbeat write. Each log entry advances cluster time, so a restart loses no more
-    /// than the downtime.
+    /// Time of the test's last heartbeat write. Each write persists the store's TTL clock in the Raft log, so
+    /// a restart delays expiry by no more than the downtime.
     last_heartbeat: Instant,
 }
 

@@ -161,7 +161,8 @@ impl Client<'_> {
         response.unwrap().status == 200
     }
 
-    /// Sends maximum-size renewals of `key` until the store rejects them, refreshing `kept` in between.
+    /// Uses up the disk space left for TTL renewals by rewriting `key` in large transactions until the store
+    /// rejects them. Keeps refreshing the key `kept` meanwhile.
     fn exhaust_renewal_space(&self, key: &str, kept: &str) {
         let write = format!(
             r#"{{"action":"set","key":"{key}","ttl":100,"value":"{}"}}"#,
@@ -194,12 +195,13 @@ fn refreshed_keys_survive_a_full_disk() {
         client.put("/kept", "refresh=true&ttl=2&prevExist=true");
         (client.put("/plain", "value=1") == 503).then_some(())
     });
-    // As usual, refreshed keys stay and the others expire.
+    // Even with a full disk, keys whose TTL is refreshed stay and the others expire.
     until("an unrefreshed key to expire", Duration::from_secs(20), || {
         assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 200);
         (!client.has("/left")).then_some(())
     });
-    // Once there is no space even for renewals, no key expires. Filling the log is slow, so only full runs test this.
+    // Once the disk has no space even for TTL renewals, the store stops expiring keys. Filling the Raft log
+    // is slow, so only full test runs check this.
     if is_full_run() {
         client.exhaust_renewal_space("/renewed-by-all", "/kept");
         let started = std::time::Instant::now();

@@ -99,7 +99,8 @@ fn connection_bursts_do_not_leak_memory() {
         for socket in &mut sockets {
             read_response(socket);
         }
-        // A leak adds to the peak. How much the allocator returns afterwards varies by 7 MiB.
+        // Record peak memory, which a leak would raise with each burst. Memory after the burst is too noisy:
+        // the amount that the allocator releases varies by 7 MiB.
         peaks.push(resident_kib(&store));
         drop(sockets);
         wait_for_no_connections(&store, "closed connections", Duration::from_secs(60));

@@ -367,8 +367,8 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let before = resident_kib(&store);
     let mut slow = Vec::new();
     let mut peak = 0;
-    // Connect sequentially, so that the oldest reader is known. The `Expect` header sends every second
-    // request through the server's other HTTP code path.
+    // Connect sequentially, so that the oldest reader is known. Every second request has an `Expect` header,
+    // so that both of the server's HTTP implementations are tested.
     for number in 0..4 * MAX_BUFFERED_MIB / VALUE_COUNT {
         let extra_header = ["", "Expect: nothing\r\n"][number % 2];
         let text = format!("GET /v2/keys/large HTTP/1.1\r\nHost: t\r\n{extra_header}\r\n");
@@ -381,8 +381,8 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let remaining = until(description, Duration::from_secs(20), || {
         Some(connection_count(&store)).filter(|remaining| *remaining <= slow.len() / 2)
     });
-    // The allocator retains some freed memory and releases the rest lazily. Buffering all responses would
-    // take twice this limit.
+    // Allow twice the buffer limit, because the allocator retains some freed memory and releases the rest
+    // lazily. Buffering all responses would take four times the limit.
     let max_kib = 1024 * 2 * MAX_BUFFERED_MIB as u64;
     let held = until("memory to be released", TIMEOUT, || {
         Some(resident_kib(&store).saturating_sub(before)).filter(|held| *held < max_kib)
@@ -418,7 +418,8 @@ fn events_buffered_for_slow_watchers_are_limited() {
     let mut fast_reader = Process::start(&mut curl, &scratch.join("curl"));
     let value = format!("value={}", "x".repeat(1 << 20));
     let mut peak = 0;
-    // Far fewer events than the maximum lag of a watch stream.
+    // Write far fewer events than a watch stream may lag behind, so that only the limit on buffered bytes can
+    // drop the watchers.
     for _ in 0..100 {
         let target = "/v2/keys/s?noValueOnSuccess=true";
         let response = request(address, "PUT", target, &[FORM], value.as_bytes());

@@ -22,7 +22,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The number of fuzz rounds: `BERTH_FUZZ_ROUNDS` if set, else `default`.
+/// The number of fuzz rounds: `BERTH_FUZZ_ROUNDS` if set, else the given default.
 pub(crate) fn rounds(usual: u64) -> u64 {
     setting("BERTH_FUZZ_ROUNDS").unwrap_or(usual)
 }
@@ -43,7 +43,7 @@ impl Noise {
         self.0.u64(..)
     }
 
-    /// A random number in `0..limit`; `limit` must not be 0.
+    /// A random number below the given upper limit, which must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0.usize(..bound)
     }
@@ -100,7 +100,8 @@ pub(crate) struct Mutator<'a> {
 }
 
 impl<'a> Mutator<'a> {
-    /// Seeds the mutator with the target's corpus and `extra_seeds`. `dictionary` holds tokens of the input format.
+    /// Creates a mutator from the fuzz target's corpus, extra seed inputs, a dictionary of the input format's
+    /// tokens and a maximum input length.
     pub(crate) fn new(target: &str, more: Vec<Vec<u8>>, words: &'a [&'a [u8]], longest: usize) -> Mutator<'a> {
         let mut seeds: Vec<Vec<u8>> = corpus(target).into_iter().map(|(_, bytes)| bytes).collect();
         seeds.extend(more);

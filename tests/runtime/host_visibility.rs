@@ -185,7 +185,8 @@ fn container_has_exactly_the_expected_mounts() {
             }
         }
     }
-    // The only other mounts are masked and read-only paths, the three files in `/etc`, cgroups and the probe.
+    // The only other mounts allowed are masked and read-only paths, `/etc/hosts`, `/etc/hostname`,
+    // `/etc/resolv.conf`, cgroups and the test's probe program.
     let known = |mount_point: &str| {
         expected.iter().any(|(known, ..)| mount_point == *known)
             || MASKED_PATHS.contains(&mount_point)

@@ -280,7 +280,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
         (SYMLINK, "bin/sh", "busybox", 0o777),
     ]);
     bytes.truncate(bytes.len() - 1024);
-    // `archive` only takes text content, so build just the header and append the binary data.
+    // `build_raw_tar` only takes text content, so build just the header and append the binary data.
     let mut header = build_raw_tar(&[(FILE, "bin/busybox", "", 0o755)]);
     header.truncate(512);
     header[124..136].copy_from_slice(format!("{:011o}\0", busybox.len()).as_bytes());

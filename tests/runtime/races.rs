@@ -13,7 +13,8 @@ use crate::{Fixture, TIMEOUT, skip_on_reference};
 const RACE_DURATION: Duration = Duration::from_secs(2);
 const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
-/// Whether to continue a race. A short run stops before the full duration only after enough attempts.
+/// Whether a race test should make another attempt. It runs for `FULL_RACE_DURATION`; outside a full test
+/// run, it stops after `RACE_DURATION` if it has made enough attempts.
 fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
     let time = if has_enough_attempts {
         short_or_full(RACE_DURATION, FULL_RACE_DURATION)
@@ -23,8 +24,8 @@ fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
     start_time.elapsed() < time
 }
 
-/// What a tracer may see of a process that is entering a container: stdio, the status channel to the keeper,
-/// and the container's own root.
+/// What a ptrace tracer may see of a runtime process that is entering a container: stdio, its status channel
+/// to the keeper (container shim), and the container's own root.
 const VISIBLE_TO_TRACER: [&str; 8] = [
     "program /memfd:berth-keeper (deleted)\n",
     "directory /tmp\n",
@@ -209,14 +210,15 @@ fn processes_entering_a_container_leak_nothing() {
     fixture.finish();
 }
 
-/// A secret that only another container has.
+/// A secret given to a second container, which the tracing container must never find.
 const SECRET: &str = "word-that-only-another-container-knows";
 
 /// The file descriptors that a process traced while entering a container may have: stdio and its status channel.
 const ALLOWED_FDS: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
 
-/// Attaches with ptrace to processes entering a container. Returns how often it succeeded while they still
-/// ran runtime code, and in total. `sharing` holds extra flags for containers that share its PID namespace.
+/// Attaches with ptrace to processes entering a container. Returns the number of attaches that succeeded
+/// before the process called exec, and the total number. `sharing` holds extra flags for containers that
+/// share the tracer's PID namespace.
 fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str]) -> (u32, u32) {
     let script = format!("/probe trace /tmp/enough {SECRET}; echo over; exec sleep 1000");
     let args = ["run", "-d", "--name", "box", "--cap-add", "SYS_PTRACE"];
@@ -323,7 +325,8 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     if fixture.engine.skip_if_reference_differs("runc has no keeper") {
         return fixture.finish();
     }
-    // A host process that the forged report tries to pass off to the keeper as a container process.
+    // A host process whose PID is sent in a forged status report, to check that the keeper (container shim)
+    // does not take it for a container process.
     let mut victim = Command::new("sleep");
     let quiet = victim.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut victim = quiet.spawn().unwrap();
@@ -423,7 +426,7 @@ fn the_runtime_runs_from_a_sealed_copy() {
     // The memfd is permanently sealed, so not even root can write to it.
     let opened = fs::File::options().write(true).open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
-    // The container cannot see the keeper, which is in another PID namespace.
+    // The container cannot see the keeper (container shim), which is in another PID namespace.
     let listing = fixture.docker.ok(&["exec", "box", "ls", "/proc"]);
     let processes = listing.lines().filter(|line| line.parse::<u32>().is_ok()).count();
     assert_eq!(processes, 2, "{listing}");

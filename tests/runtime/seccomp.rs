@@ -30,7 +30,7 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     ("bpf", libc::SYS_bpf, EPERM),
     ("perf_event_open", libc::SYS_perf_event_open, EPERM),
     ("syslog", libc::SYS_syslog, EPERM),
-    // The host's memory, clock, power state and accounting.
+    // System calls that affect the host's memory, clock, power state and process accounting.
     ("swapon", libc::SYS_swapon, EPERM),
     ("swapoff", libc::SYS_swapoff, EPERM),
     ("reboot", libc::SYS_reboot, EPERM),
@@ -64,7 +64,7 @@ const BLOCKED_SYSCALLS: &[(&str, i64, &str)] = &[
     // Opening files by handle instead of path: the 2014 Shocker escape.
     ("open_by_handle_at", libc::SYS_open_by_handle_at, EPERM),
     ("fanotify_init", libc::SYS_fanotify_init, EPERM),
-    // Access to other processes.
+    // System calls that access other processes.
     ("kcmp", libc::SYS_kcmp, EPERM),
     ("pidfd_getfd", libc::SYS_pidfd_getfd, EPERM),
     ("process_madvise", libc::SYS_process_madvise, EPERM),

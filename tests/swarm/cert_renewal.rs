@@ -51,7 +51,8 @@ fn read_cluster_file(hosts: &Hosts, host_index: u8, name: &str) -> String {
     fs::read_to_string(hosts.path(host_index, &format!("data/cluster/{name}"))).unwrap()
 }
 
-/// Starts three members and the gateway `host3`; a fifth host, if any, stays standalone.
+/// Starts a cluster of three store members plus `host3`, which only proxies to the store (a gateway). A fifth
+/// host, if any, stays standalone.
 fn cluster(clock: &FakeClock, count: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&clock.berth(), count);
@@ -150,6 +151,7 @@ fn ca_certificate_is_renewed_even_while_hosts_are_offline() {
     advance_with_hosts_offline(&mut hosts, &clock, &[2, 3], &[17 * 365]);
     expect_new_ca_cert(&hosts, &ca_cert);
     expect_healthy(&hosts, "late");
-    // A token printed by the gateway identifies the gateway's CA certificate and lists the members.
+    // Join with a token printed by the non-member host3: the token must identify that host's CA certificate
+    // and list the store members.
     join(&hosts, 4, 3);
 }

@@ -4,8 +4,8 @@ use berth_harness::{DockerCli, until};
 
 use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, run_sleeper, running_on, shell};
 
-/// Runs containers on the last of `count` hosts without pinning them, by pausing the other hosts. A soft
-/// constraint would skip a slow host.
+/// Runs containers on the last of `count` hosts without pinning them there, by pausing scheduling on the
+/// other hosts. With a soft placement constraint, the scheduler could skip the host if it is slow.
 fn run_on_last_host(docker: &DockerCli, count: u8, names: &[&str], flags: &str) {
     let set_others = |availability: &str| {
         for host_index in 0..count - 1 {
@@ -58,7 +58,8 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         connect.join().unwrap().assert_fails("was connected");
         (stop.join().unwrap(), kill.join().unwrap())
     });
-    // If the container fails over in time, it is stopped on its new host.
+    // A `stop` or `kill` may still succeed if the container fails over first and is stopped on its new host.
+    // If the command failed, the container must run again.
     let mut expected = vec!["renamed", "updated"];
     for (command, name) in [(&stop, "stopped"), (&kill, "killed")] {
         if command.code != 0 {
@@ -182,7 +183,7 @@ fn prune_skips_a_container_stopped_by_a_drain() {
     let docker = cluster_socket(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     run_on_last_host(&docker, 2, &["web"], "--network back --stop-signal KILL");
-    // `db` ignores SIGTERM, which delays the move.
+    // The `db` container ignores SIGTERM, which keeps the drain in progress during the prune.
     run_on_last_host(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     until("web to stop", TIMEOUT, || {
@@ -380,8 +381,8 @@ fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
     hosts.berth(0, &["drain", "host2"]).ok();
     std::thread::scope(|scope| {
         let removal = scope.spawn(|| cluster_socket(&hosts, 1).run(&["rm", "web"]));
-        // There is no way to observe that the request has reached the old host. If the partition heals first,
-        // the new host rejects it.
+        // Wait a second, because the test cannot observe when the `rm` request reaches the container's old
+        // host. If the partition heals first, the new host rejects the request.
         let sent = std::time::Instant::now();
         until("the request", TIMEOUT, || (sent.elapsed().as_secs() >= 1).then_some(()));
         shell(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");

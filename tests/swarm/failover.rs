@@ -80,8 +80,8 @@ fn run_failover_test_containers(docker: &DockerCli) {
     run_sleeper(docker, "unwanted", "--restart always -v data:/data").ok();
 }
 
-/// Covers classicswarm#2569 (private image), swarmkit#2373 (empty volume after a move) and moby/moby#30327
-/// (shown as running although it was not).
+/// Regression test for classicswarm#2569 (failover with a private image), swarmkit#2373 (empty volume on the
+/// new host) and moby/moby#30327 (a dead container shown as running).
 #[test]
 fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     let mut hosts = cluster(0);

@@ -1,4 +1,5 @@
-//! A gateway switches away from a member that is partitioned from the others.
+//! A host that proxies to the store (a gateway) switches to another member when its upstream member is
+//! partitioned from the rest.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

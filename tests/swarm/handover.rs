@@ -1,5 +1,5 @@
-//! Planned moves: the old container is removed only once the new one runs, and a moved container keeps its
-//! full configuration.
+//! Planned moves of containers between hosts: the old container is removed only once the new one runs, and
+//! the full configuration is kept.
 
 use std::net::TcpListener;
 

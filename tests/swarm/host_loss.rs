@@ -249,7 +249,8 @@ fn gateway_replaces_a_removed_member_immediately() {
     });
 }
 
-/// Without this replacement, a four-host cluster that has lost one host would not survive losing a second.
+/// A non-member host (gateway) is promoted to replace an unresponsive store member. Otherwise a four-host
+/// cluster that has lost one host would not survive losing a second.
 #[test]
 fn gateway_replaces_a_member_that_stays_unresponsive() {
     need_root();
@@ -303,7 +304,7 @@ fn failed_gateway_promotions_do_not_block_the_next_candidate() {
     let number = |row: &serde_json::Value| -> u8 { row["host"]["name"].as_str().unwrap()[4..].parse().unwrap() };
     let [blocked, lost, last] = [0, 1, 2].map(|host_index| number(&gateways[host_index]));
     crate::shell(&hosts, blocked, "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT");
-    // Simulate a gateway that lost power just after it was added as a member.
+    // Simulate a host that lost power during its promotion from store proxy to member, just after `member add`.
     hosts.power_off(lost);
     hosts
         .berth(

@@ -83,7 +83,7 @@ fn a_restarted_member_without_a_majority_leaves_by_force() {
     put(&hosts, 1, "alone", "yes");
 }
 
-/// docker-py sends `force=False`.
+/// Also covers the capitalized query value `force=False`, which docker-py sends.
 #[test]
 fn a_live_host_is_removed_only_by_force() {
     let hosts = cluster(2);
@@ -105,7 +105,7 @@ fn a_live_host_is_removed_only_by_force() {
 fn a_forced_leave_during_a_move_still_notifies_the_others() {
     let hosts = cluster(2);
     let docker = cluster_socket(&hosts, 0);
-    // The container ignores its stop signal, so the move takes five seconds.
+    // The container ignores its stop signal, so moving it off the drained host takes the full five-second stop timeout.
     let slow = "run -d --name slow --restart always --stop-timeout 5 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&slow.split(' ').collect::<Vec<_>>()));
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);

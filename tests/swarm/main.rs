@@ -146,8 +146,8 @@ fn run_sleeper(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
     docker.run(&args.split_whitespace().collect::<Vec<_>>())
 }
 
-/// Runs `work` with all other hosts paused, so that new containers land on this host. A soft constraint is
-/// unreliable on a busy machine.
+/// Runs `work` with scheduling paused on all other hosts, so that new containers land on `host_index`. A soft
+/// placement constraint is unreliable on a busy machine.
 fn schedule_only_on<T>(hosts: &Hosts, host_index: u8, work: impl FnOnce() -> T) -> T {
     let others = (0..u8::try_from(host_list(hosts, host_index).len()).unwrap()).filter(|other| *other != host_index);
     let set_others = |availability: &str| {
@@ -194,8 +194,8 @@ fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
     names
 }
 
-/// Polls `docker ps` until its output contains all `expected` strings, and returns it. A busy host may miss
-/// the one-second deadline for listing.
+/// Polls `docker ps` until its output contains all `expected` strings, and returns it. Polling is needed
+/// because the cluster-wide listing waits only one second for each host.
 fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
     until(&format!("{expected:?} in docker ps"), TIMEOUT, || {
         let rows = docker.ok(&[&["ps"], flags].concat());

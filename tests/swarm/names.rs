@@ -187,7 +187,8 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
     ]);
     hosts.docker(0)[0].ok(&["run", "--rm", "-v", "shop_a_data:/data", "app", "touch", "/data/table"]);
     other.ok(&["run", "--rm", "-v", "shop_data:/data", "app", "touch", "/data/table"]);
-    // Once the host's status report shows the marker container, it includes the volume too.
+    // Start a marker container and wait for it to appear in host1's status report, which then also includes
+    // the volume created earlier.
     run_sleeper(&other, "marker", "").ok();
     until("the report of host1", TIMEOUT, || {
         (crate::host_list(&hosts, 0)[1]["running"] == 1).then_some(())
@@ -350,7 +351,8 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
     hosts.docker(0)[0].ok(&["volume", "create", "empty"]);
     run_sleeper(&docker, "cache", "--network shop -v empty:/data").ok();
     assert_eq!(host_of(&docker, "cache"), 1);
-    // With a project volume, host2 counts as having its own instance of the project.
+    // Once host2 has a volume of the Compose project, the scheduler treats it as running a separate instance
+    // of that project.
     create(2, "volume", "shop_data");
     run_sleeper(&cluster_socket(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();
     assert_eq!(host_of(&docker, "job"), 2);

@@ -16,7 +16,8 @@ fn host_without_space_for_the_image_is_not_chosen_as_standby() {
     expect_voters(&hosts, 3);
     hosts.berth(1, &["rmi", "app"]).ok();
     hosts.berth(2, &["rmi", "app"]).ok();
-    // The engine keeps 1 GiB free.
+    // Leave 900 MiB of disk space, less than the 1 GiB that the engine reserves, so that the host cannot
+    // store the image.
     hosts.set_free_space(1, 900);
     let docker = cluster_socket(&hosts, 0);
     schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
@@ -167,7 +168,7 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
         .assert_fails("an old copy of it on host1");
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
-    // The container still counts as a stale duplicate while its host has no lease.
+    // The old container left on host1 is still treated as a stale duplicate after host1's lease in the store expires.
     crate::shell(&hosts, 1, crate::BLOCK_PEER_PORT);
     crate::expect_lost(&hosts, 0, 1);
     until("the removal", TIMEOUT, || {

@@ -38,7 +38,8 @@ enum ExpectedState {
 #[derive(Debug, Clone)]
 struct Container {
     id: String,
-    /// Identifies the container's [`crate::processes::SleepProcess`]; odd for `berth.single` containers.
+    /// The `sleep` argument that identifies this container's [`crate::processes::SleepProcess`]. It is an odd
+    /// number for singleton (`berth.single`) containers.
     marker: u32,
     expected: ExpectedState,
     /// The expected name and CPU shares; each is `None` after a command with an unknown outcome.

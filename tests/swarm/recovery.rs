@@ -9,7 +9,8 @@ use crate::{
     registered_addresses, run_sleeper, running_on, schedule_only_on, store_request,
 };
 
-/// This much of the line `berth join TOKEN` covers a part of the secret, and no address.
+/// Length of a prefix of the line `berth join TOKEN` that includes part of the token's secret but none of its
+/// host addresses.
 const JOIN_COMMAND_PREFIX_LEN: usize = 75;
 
 /// Runs a container on a host, and returns its process id.
@@ -27,7 +28,7 @@ fn pid(hosts: &Hosts, host_index: u8, name: &str) -> String {
     hosts.docker(host_index)[0].inspect(name, "/State/Pid")
 }
 
-/// Waits until the gateway lists `count` hosts, all of them ready.
+/// Waits until `berth hosts` on host3, which is not a store member, lists `count` hosts, all of them ready.
 fn expect_ready(hosts: &Hosts, count: usize) {
     until(&format!("{count} ready hosts"), TIMEOUT, || {
         let rows = host_list(hosts, 3);
@@ -62,7 +63,7 @@ fn restore(hosts: &mut Hosts, backup: &str) {
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     let mut hosts = cluster(4);
     let old = run_on(&hosts, 3, "old");
-    // One container on a member and one on the gateway.
+    // Run one container on a store member (host2) and one on the host that only proxies to the store (host3).
     for (host_index, name) in [(2, "gone"), (3, "also-gone")] {
         schedule_only_on(&hosts, host_index, || {
             run_sleeper(&cluster_socket(&hosts, host_index), name, "--restart always")
@@ -89,7 +90,7 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
     restore(&mut hosts, &backup);
-    // The last member and the gateway come back later than the others.
+    // After the restore, host2 (a store member) and host3 (a store proxy) come back later than the other hosts.
     hosts.lan.isolate(3);
     (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
     let waits = |host_index: u8| {
@@ -134,7 +135,8 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     let kept = run_on(&hosts, 3, "kept");
     put(&hosts, 0, "key", "before");
     expect_key(&hosts, 2, "key", "before");
-    // The survivor lacks the last writes, so the gateway has seen more than the recovered store has.
+    // Partition the member that will survive, so that it misses the last writes. host3, a store proxy, has
+    // then seen newer state than the recovered store holds.
     hosts.lan.isolate(2);
     for number in 0..30 {
         let label = format!("late={number}");

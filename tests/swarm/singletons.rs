@@ -41,7 +41,8 @@ fn singleton_is_killed_before_another_host_starts_it() {
     run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
     let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
     expect_berth_why_contains(&hosts, 0, "one", "keeps its image ready");
-    // Freeze the host's daemon, so that only the keeper can kill the container.
+    // Freeze the host's daemon, so that only the separate keeper process (container shim) can kill the
+    // singleton container.
     hosts.process(2).signal(Signal::SIGSTOP);
     let second = expect_failover(&hosts, 2, &one);
     assert!(is_alive(&usual), "a container without the label keeps running");

@@ -21,7 +21,7 @@ fn containers_are_reached_from_every_host() {
     };
     let before: Vec<String> = (0..3).map(started_at).collect();
     let (time, ()) = timed(|| hosts.join_all());
-    // A join that hits its store's start timeout would take 10 s.
+    // The time limit detects joins that wait out the store's start timeout, which would add 10 s per host.
     assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
     assert_eq!(
         (0..3).map(started_at).collect::<Vec<_>>(),

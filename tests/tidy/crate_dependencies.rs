@@ -221,7 +221,8 @@ fn workspace_dependencies_match_the_allowlist() {
             let is_test_dependency = package == "berth"
                 && *is_dev
                 && ["berth-checker", "berth-etcd3", "berth-harness"].contains(&dep.as_str());
-            // The announcer is tested against a real store.
+            // `berth-discovery` tests its service registration against a real store, so it has `berth-node`
+            // as a dev-dependency.
             let is_test_dependency =
                 is_test_dependency || package == "berth-discovery" && *is_dev && dep == "berth-node";
             if workspace_crates.contains(dep.as_str()) && !allowed.contains(&dep.as_str()) && !is_test_dependency {

@@ -117,7 +117,8 @@ fn modules_have_no_dependency_cycles() {
     assert_no_violations("modules that are in a cycle or depend on one", &violations);
 }
 
-/// CLI files outside `daemon` that may reference the server crates, for hidden modes and settings.
+/// CLI source files outside the `daemon` module that may use the server crates, which they need for internal
+/// run modes and server settings.
 const MAY_USE_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
 
 #[test]

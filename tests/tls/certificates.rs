@@ -140,7 +140,8 @@ fn expiring_certificate_is_reported_in_log_and_metrics() {
         .lines()
         .filter(|line| line.contains("the certificate expires soon"))
         .collect();
-    // Days are rounded down, so the log shows 10 only in the second in which the certificate was created.
+    // The logged days until expiry are rounded down, so the 10-day certificate shows 9, except in the second
+    // in which it was created.
     let is_right = |line: &str| {
         let days = ["days=9", "days=10"].iter().any(|days| line.contains(days));
         days && line.contains("port=\"clients\"")

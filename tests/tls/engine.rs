@@ -55,7 +55,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     engine.leftovers().expect_none();
 }
 
-/// A `berth dev` process with its own bridge, table and cgroup. Dropping it stops its containers.
+/// A `berth dev` process with its own network bridge, nftables table and cgroup. Dropping it stops its containers.
 struct DevProcess {
     process: Process,
     leftovers: Box<dyn Fn() -> Leftovers>,

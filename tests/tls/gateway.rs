@@ -1,4 +1,5 @@
-//! A gateway with TLS on both its client and member sides, and cluster bootstrap through an HTTPS discovery service.
+//! Tests of `berth proxy` with TLS towards both its clients and the store members, and of cluster bootstrap
+//! through an HTTPS discovery service.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -9,7 +10,7 @@ use crate::berth;
 use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
 use crate::test_ca::{CertPair, TestCa};
 
-/// A gateway process, killed on drop.
+/// A `berth proxy` process, killed on drop.
 struct Gateway {
     address: SocketAddr,
     process: Process,
@@ -44,7 +45,7 @@ impl Gateway {
     }
 }
 
-/// A member, plus the CAs and certificates for both sides of a gateway.
+/// A store member, plus the CAs and certificates for the client-to-proxy and proxy-to-member connections.
 struct Fixture {
     scratch: Scratch,
     client_ca: TestCa,
@@ -112,7 +113,7 @@ fn gateway_uses_separate_mutual_tls_on_each_side() {
     }
     let plain = format!("http://{}/v2/keys/k", gateway.address);
     assert_eq!(status(&curl(&fixture.client_ca.pem, None, &[&plain])), "400");
-    // A watch works across both TLS connections.
+    // A watch works through the proxy, with TLS from client to proxy and from proxy to member.
     let watch = gateway.url("/v2/keys/k?wait=true&waitIndex=1");
     let event = curl(&fixture.client_ca.pem, Some(&fixture.alice), &[&watch]);
     assert!(event.stdout.contains("\"value\":\"1\""), "{}", event.stdout);

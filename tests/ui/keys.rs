@@ -57,7 +57,7 @@ pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     fixture.show("keys/shared");
     browser.wait_text("#state", "live");
     browser.fill(VALUE_FIELD, "mine");
-    // With the watch suspended, the conflict is detected on save.
+    // The `pagehide` event suspends the page's watch on the store, so the concurrent write is only detected on save.
     browser.run("window.dispatchEvent(new Event('pagehide'))");
     fixture.put("/shared", "value=theirs");
     browser.click(SAVE_BUTTON);

@@ -74,8 +74,8 @@ fn form_request(address: SocketAddr, method: &str, target: &str, body: &str) -> 
     request(address, method, target, &form, body.as_bytes()).unwrap()
 }
 
-/// All steps share one browser, because starting it is the slowest part. The auth step comes last, since it
-/// would lock the others out. Runs in a network namespace with only loopback.
+/// All UI test steps share one browser, because starting it is slow. The step that enables auth comes last,
+/// since the other steps do not log in. Runs in a network namespace with only loopback.
 #[test]
 fn the_page_shows_and_changes_what_is_in_the_store() {
     need_root();

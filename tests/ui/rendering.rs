@@ -18,7 +18,8 @@ pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
     browser.wait_text(".command", &format!("curl -X PUT {}/v2/keys/message", fixture.url()));
 }
 
-/// Writes a service instance record as an engine would, plus its address key if it is healthy.
+/// Registers a service instance as an engine would: writes its JSON record and, if it is healthy, a second
+/// key with its address.
 fn register_instance(fixture: &UiFixture, service: &str, name: &str, host: &str, state: &str, reason: &str) {
     let address = format!("10.0.0.{}:80", name.len());
     let document = json!({
@@ -72,7 +73,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
     }
     // The remaining steps use a small screen, which renders faster.
     browser.emulate_screen(800, 600, "light");
-    // An address key that belongs to an instance record is not shown as a second instance.
+    // A service instance that has both a JSON record and a plain address key in the store is shown only once.
     browser.wait("document.querySelectorAll('.instance').length === 3");
     browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait("document.querySelector('a[href^=\"https://h1:2376/containers/one-id/logs?\"]')");

@@ -17,11 +17,11 @@ use berth_discovery::announce::key_segment_error;
 /// berth ambassador redis=:6379 web:80=127.0.0.1:8000 dns:53/udp=127.0.0.1:53
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AmbassadorArgs {
-    /// Services, with their container port and listen address; PORT defaults to the port of LISTEN if the
-    /// service has it, otherwise to its lowest port
+    /// Services to forward to, each with its container port (PORT) and local listen address (LISTEN); PORT
+    /// defaults to the listen port if the service exposes it, otherwise to the service's lowest port
     #[arg(value_name = "NAME[:PORT[/udp]][=LISTEN]", required = true)]
     pub(crate) services: Vec<ServiceArg>,
-    /// Listen address, for a single service given without LISTEN
+    /// Local address to listen on, if a single service is given without =LISTEN
     #[arg(short, long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
     /// Seconds that a connection waits for an instance before it is closed
@@ -47,7 +47,7 @@ pub(crate) struct AmbassadorArgs {
 pub(crate) struct ServiceArg {
     pub(crate) name: String,
     pub(crate) port: Option<u16>,
-    /// `tcp` or `udp`
+    /// Transport protocol of the service's port: `tcp` or `udp`.
     pub(crate) protocol: &'static str,
     pub(crate) listen: Option<String>,
 }

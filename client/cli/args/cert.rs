@@ -26,7 +26,7 @@ pub(crate) enum CertCommand {
     Ca(CaArgs),
     /// Create a server certificate for a store
     Server(LeafCertArgs),
-    /// Create a client certificate, named after its user
+    /// Create a client certificate whose common name is the user's name
     Client(LeafCertArgs),
     /// Create a peer certificate for a cluster member
     Peer(LeafCertArgs),

@@ -11,7 +11,7 @@ use super::output_flag::FileOutput;
 pub(crate) struct RenameArgs {
     /// The container, by name or id
     pub(crate) container: String,
-    /// The new name
+    /// New name of the container
     pub(crate) name: String,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct UpdateContainerArgs {
     /// CPUs to use, such as 0-2,7
     #[arg(long, value_name = "LIST")]
     pub(crate) cpuset_cpus: Option<String>,
-    /// Memory nodes to use
+    /// NUMA memory nodes that the container may use
     #[arg(long, value_name = "LIST")]
     pub(crate) cpuset_mems: Option<String>,
     /// Maximum number of processes; -1 for unlimited
@@ -137,7 +137,7 @@ pub(crate) struct CommitArgs {
 pub(crate) struct TagArgs {
     /// The image, by name or id
     pub(crate) image: String,
-    /// The new name
+    /// New name and tag of the image
     #[arg(value_name = "NAME[:TAG]")]
     pub(crate) reference: String,
 }

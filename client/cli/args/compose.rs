@@ -88,10 +88,10 @@ pub(crate) enum ComposeCommand {
     Version(ComposeVersionArgs),
 }
 
-/// Services by name.
+/// Arguments of the Compose commands that take only service names.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ServicesArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
@@ -187,7 +187,7 @@ pub(crate) struct CreateArgs {
 /// Stop and remove containers and networks.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct DownArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Remove volumes, too
@@ -207,7 +207,7 @@ pub(crate) struct DownArgs {
 /// Print the containers of a project.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePsArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Include containers that are not running
@@ -250,7 +250,7 @@ const CONTAINER_STATES: [&str; 7] = [
 /// Print the output of services.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeLogsArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Follow the output
@@ -279,7 +279,7 @@ pub(crate) struct ComposeLogsArgs {
 /// Build the images of services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeBuildArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Do not use the build cache
@@ -299,7 +299,7 @@ pub(crate) struct ComposeBuildArgs {
 /// Pull the images of services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePullArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Include dependencies
@@ -339,7 +339,7 @@ pub(crate) struct ConfigArgs {
 /// Stop or restart services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeStopArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Seconds between the stop signal and SIGKILL
@@ -350,7 +350,7 @@ pub(crate) struct ComposeStopArgs {
 /// Send a signal to services.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeKillArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Signal name or number; defaults to SIGKILL
@@ -361,7 +361,7 @@ pub(crate) struct ComposeKillArgs {
 /// Remove stopped containers.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeRmArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Stop the containers first
@@ -378,11 +378,11 @@ pub(crate) struct ComposeRmArgs {
 /// Print the host address of a service's published port.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposePortArgs {
-    /// The service
+    /// Name of the Compose service
     pub(crate) service: String,
     /// Container port
     pub(crate) port: u16,
-    /// tcp or udp
+    /// Protocol of the port: tcp or udp
     #[arg(long, value_name = "NAME", default_value = "tcp")]
     pub(crate) protocol: String,
     /// Index of the service's container; defaults to the first
@@ -393,7 +393,7 @@ pub(crate) struct ComposePortArgs {
 /// Print events of the containers of a project until Ctrl-C.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeEventsArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Print one JSON document per line
@@ -401,7 +401,7 @@ pub(crate) struct ComposeEventsArgs {
     pub(crate) json: bool,
 }
 
-/// Which projects to print.
+/// Flags of `berth compose ls`, which lists projects.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ProjectsArgs {
     /// Include projects without running containers

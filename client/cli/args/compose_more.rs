@@ -7,7 +7,7 @@ use clap::Args;
 /// Pushes built images that are named in the compose file, including their additional tags.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposePushArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Include dependencies
@@ -24,7 +24,7 @@ pub(crate) struct ComposePushArgs {
 /// List the images used by a project's containers.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeImagesArgs {
-    /// Services; defaults to all
+    /// Compose services to act on; defaults to all
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Print only IDs
@@ -38,7 +38,7 @@ pub(crate) struct ComposeImagesArgs {
 /// Wait until a container of these services exits, and return its exit code.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ComposeWaitArgs {
-    /// Services
+    /// Compose services to wait for
     #[arg(required = true, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     /// Stop and remove the project afterwards
@@ -67,7 +67,7 @@ pub(crate) struct ComposeCpArgs {
     /// Source: SERVICE:PATH, a local path, or - for an archive
     #[arg(value_name = "SOURCE", allow_hyphen_values = true)]
     pub(crate) from: String,
-    /// Destination; for a service, all of its containers
+    /// Destination path; SERVICE:PATH copies to every container of the service
     #[arg(value_name = "TARGET", allow_hyphen_values = true)]
     pub(crate) to: String,
     /// Index of the service's container
@@ -98,7 +98,7 @@ pub(crate) struct ComposeStatsArgs {
     pub(crate) template: Option<String>,
 }
 
-/// Print the corresponding version of docker-compose.
+/// Print the docker-compose version that berth is compatible with.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ComposeVersionArgs {
     /// Print only the version number

@@ -35,7 +35,7 @@ pub(crate) struct ComposeExecArgs {
 }
 
 impl ComposeExecArgs {
-    /// The service.
+    /// The service name, which is the first positional argument.
     pub(crate) fn service(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }
@@ -109,7 +109,7 @@ pub(crate) struct ComposeRunArgs {
 }
 
 impl ComposeRunArgs {
-    /// The service.
+    /// The service name, which is the first positional argument.
     pub(crate) fn service(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }

@@ -88,10 +88,10 @@ pub(crate) struct RunArgs {
     /// Publish all exposed ports on free ports of the host
     #[arg(short = 'P', long, help_heading = "Network")]
     pub(crate) publish_all: bool,
-    /// Register a port without publishing it
+    /// Expose a port for service discovery without publishing it on the host
     #[arg(long, value_name = "PORT[/PROTO]", help_heading = "Network")]
     pub(crate) expose: Vec<String>,
-    /// bridge, none, host, container:NAME or a network by name
+    /// Network to connect to: bridge, none, host, container:NAME or a network name
     #[arg(long, visible_alias = "net", value_name = "NETWORK", help_heading = "Network")]
     pub(crate) network: Option<String>,
     /// Add a network alias
@@ -168,7 +168,7 @@ pub(crate) struct RunArgs {
     /// CPUs to use, such as 0-2,7
     #[arg(long, value_name = "LIST", help_heading = "Limits")]
     pub(crate) cpuset_cpus: Option<String>,
-    /// Memory nodes to use
+    /// NUMA memory nodes that the container may use
     #[arg(long, value_name = "LIST", help_heading = "Limits")]
     pub(crate) cpuset_mems: Option<String>,
     /// Maximum number of processes; -1 for unlimited
@@ -196,7 +196,7 @@ pub(crate) struct RunArgs {
     /// IPC namespace: private, shareable, none, host or container:NAME
     #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) ipc: Option<String>,
-    /// UTS namespace: host
+    /// UTS namespace: pass host to share the host's
     #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) uts: Option<String>,
     /// Cgroup namespace: private or host
@@ -208,7 +208,7 @@ pub(crate) struct RunArgs {
     /// Drop a capability, or ALL
     #[arg(long, value_name = "CAP", help_heading = "Privileges")]
     pub(crate) cap_drop: Vec<String>,
-    /// no-new-privileges, seccomp=unconfined or seccomp=FILE
+    /// Security option: no-new-privileges, seccomp=unconfined or seccomp=FILE
     #[arg(long, value_name = "OPTION", help_heading = "Privileges")]
     pub(crate) security_opt: Vec<String>,
     /// Grant full host privileges
@@ -219,7 +219,7 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
-    /// The image.
+    /// The image name, which is the first positional argument.
     pub(crate) fn image(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }
@@ -242,10 +242,10 @@ pub(crate) struct PsArgs {
     /// Do not shorten columns
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// The last N containers, running or not
+    /// Show the N most recently created containers, running or not
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) last: Option<u32>,
-    /// The last container, running or not
+    /// Show the most recently created container, running or not
     #[arg(short, long, conflicts_with = "last")]
     pub(crate) latest: bool,
     /// Filter the list, such as name=web, status=exited, label=a=b
@@ -276,7 +276,7 @@ pub(crate) struct StopArgs {
     pub(crate) signal: Option<String>,
 }
 
-/// Stop containers and start them again, at a new address.
+/// Restart containers; each gets a new IP address.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestartArgs {
     /// Containers, by name or id

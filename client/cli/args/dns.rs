@@ -18,12 +18,13 @@ pub(crate) struct DnsFlags {
         help_heading = "DNS"
     )]
     pub(crate) listen_dns: Option<Vec<String>>,
-    /// Domain of all services: SERVICE.berth. An empty value disables service names
+    /// DNS domain for services, which resolve as SERVICE.DOMAIN. An empty value disables service names
     #[arg(long, env, value_name = "DOMAIN", default_value = "berth", help_heading = "DNS")]
     pub(crate) dns_suffix: String,
 }
 
-/// DNS flags of a standalone store; an engine uses its own registration settings instead.
+/// DNS flags of `berth store`. An engine needs no separate key prefix or user for DNS: it uses those that it
+/// registers containers with.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StoreDnsFlags {
     #[command(flatten)]
@@ -31,7 +32,7 @@ pub(crate) struct StoreDnsFlags {
     /// Key prefix that --listen-dns serves records from; must match the engines' prefix
     #[arg(long, env, value_name = "KEY", default_value = "/services", help_heading = "DNS")]
     pub(crate) prefix: String,
-    /// Store user that --listen-dns reads as, needed after `berth auth enable`
+    /// Credentials that the DNS server (--listen-dns) uses to read the store, needed after `berth auth enable`
     #[arg(
         long,
         env,

@@ -1,5 +1,5 @@
-//! A parser for a single subcommand. Building the flags of all commands is most of a short command's time, and 5 MB of memory in
-//! an unoptimized build.
+//! A fast argument parser that defines only the invoked subcommand. Building clap's definitions for all
+//! commands would dominate a short command's run time, and take 5 MB of memory in an unoptimized build.
 
 use std::ffi::OsString;
 
@@ -13,7 +13,7 @@ use super::{
 
 type AddFlags = fn(Command) -> Command;
 
-/// The server commands, and the commands that scripts call frequently.
+/// Commands that get a single-command parser for faster startup: the servers, and those that scripts call frequently.
 const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
     ("compose", ComposeArgs::augment_args),
     ("dev", DevArgs::augment_args),
@@ -75,7 +75,7 @@ mod tests {
         {
             let single = parser_for(&["berth".into(), name.into()]);
             assert_eq!(flags(&single), flags(&complete));
-            // The position in the list of commands is all that may differ.
+            // Ignore the subcommand's display order, the only allowed difference between the fast and the full parser.
             let described =
                 |parser: &Command| format!("{:?}", parser.find_subcommand(name).unwrap().clone().display_order(0));
             assert_eq!(described(&single), described(&complete), "{name}");

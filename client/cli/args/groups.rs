@@ -166,7 +166,7 @@ pub(crate) struct VolumeCreateArgs {
 /// Volumes or networks to inspect, by name or ID.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InspectByNameArgs {
-    /// Names or ids
+    /// Names or IDs of the volumes or networks to inspect
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
     /// Format the output with a Go template, as in docker
@@ -177,7 +177,7 @@ pub(crate) struct InspectByNameArgs {
 /// Volumes or networks to remove.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RemoveArgs {
-    /// Names or ids
+    /// Names or IDs of the volumes or networks to remove
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
     /// Do not fail if the object does not exist
@@ -274,9 +274,9 @@ pub(crate) struct NetworkCreateArgs {
 /// Flags of `berth network connect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConnectArgs {
-    /// The network
+    /// Network to connect the container to
     pub(crate) network: String,
-    /// The container
+    /// Container to connect
     pub(crate) container: String,
     /// Add a network alias for the container
     #[arg(long, value_name = "NAME")]
@@ -292,9 +292,9 @@ pub(crate) struct ConnectArgs {
 /// Flags of `berth network disconnect`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DisconnectArgs {
-    /// The network
+    /// Network to disconnect the container from
     pub(crate) network: String,
-    /// The container
+    /// Container to disconnect
     pub(crate) container: String,
     /// Disconnect regardless of the container's state
     #[arg(short, long)]

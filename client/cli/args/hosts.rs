@@ -11,8 +11,9 @@ pub(crate) enum ClusterCommand {
     Join(JoinArgs),
     /// Remove this host from its cluster
     ///
-    /// Its containers and the other hosts keep running. The host returns to its standalone store, with the
-    /// keys it had before joining. The cluster's keys stay with the cluster; the last host keeps them.
+    /// The leaving host's containers keep running, as do the other hosts. The host returns to its standalone
+    /// store, with the keys it had before joining. The cluster's keys stay in the cluster; the last host to
+    /// leave keeps them.
     Leave {
         /// Leave even if the other hosts cannot be notified, because they are down or have removed this host
         #[arg(short, long)]
@@ -61,9 +62,9 @@ pub(crate) struct RebalanceArgs {
 /// Placement strategy for choosing among eligible hosts.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum StrategyName {
-    /// The host with the fewest replicas of the container, then the least loaded
+    /// Prefer the host with the fewest replicas of the container, then the least loaded
     Spread,
-    /// The most loaded host
+    /// Prefer the most loaded host that still fits the container
     Binpack,
 }
 
@@ -93,8 +94,8 @@ pub(crate) struct HostsUpArgs {
 
 /// Join this host to a cluster
 ///
-/// Its containers keep running. Its store is replaced by the cluster's: apps find the cluster's keys at the
-/// same addresses as before.
+/// The joining host's containers keep running. Its key-value store is replaced by the cluster's, which
+/// applications reach at the same endpoints as before.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct JoinArgs {
     /// Join token printed by `berth up`; - reads it from standard input, which hides it from other users

@@ -19,7 +19,7 @@ pub(crate) struct StoreClientFlags {
     /// Use only the given endpoints, without syncing the member list; berth always does this
     #[arg(long)]
     pub(crate) no_sync: bool,
-    /// Timeout per member, such as 500ms or 10s
+    /// Timeout for a request to one store member, such as 500ms or 10s
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) timeout: Option<std::time::Duration>,
     /// Timeout for the whole command; does not apply to watches
@@ -71,10 +71,10 @@ pub(crate) struct SetArgs {
     /// Seconds until the key expires
     #[arg(long, value_name = "SECONDS")]
     pub(crate) ttl: Option<u64>,
-    /// Only if the key does not exist
+    /// Write only if the key does not exist
     #[arg(long, conflicts_with_all = ["update", "swap_with_value", "swap_with_index", "refresh"])]
     pub(crate) create: bool,
-    /// Only if the key exists
+    /// Write only if the key exists
     #[arg(long)]
     pub(crate) update: bool,
     /// Create a directory; takes no value
@@ -83,10 +83,10 @@ pub(crate) struct SetArgs {
     /// Reset the key's TTL without changing its value or notifying watchers
     #[arg(long, requires = "ttl", conflicts_with = "value")]
     pub(crate) refresh: bool,
-    /// Only if the key has this value
+    /// Write only if the key currently has this value (compare-and-swap)
     #[arg(long, value_name = "VALUE")]
     pub(crate) swap_with_value: Option<String>,
-    /// Only if the key was last changed at this index
+    /// Write only if the key was last modified at this index (compare-and-swap)
     #[arg(long, value_name = "INDEX")]
     pub(crate) swap_with_index: Option<u64>,
 }
@@ -97,7 +97,7 @@ pub(crate) struct SetArgs {
 /// rejected (no such key).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GetArgs {
-    /// The key
+    /// Key to read
     pub(crate) key: String,
     /// Accepted for etcdctl compatibility; has no effect on a single key
     #[arg(short, long, hide = true)]
@@ -112,7 +112,7 @@ pub(crate) struct GetArgs {
 /// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LsArgs {
-    /// The directory
+    /// Directory to list
     #[arg(default_value = "/")]
     pub(crate) key: String,
     /// Accepted for etcdctl compatibility; listings are always sorted
@@ -135,7 +135,7 @@ pub(crate) struct LsArgs {
 /// request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WatchArgs {
-    /// The key
+    /// Key to watch
     pub(crate) key: String,
     /// Watch recursively; each change is printed with its action and key
     #[arg(short, long)]
@@ -169,10 +169,10 @@ pub(crate) struct RmArgs {
     /// Allow removing an empty directory
     #[arg(long, help_heading = "Keys")]
     pub(crate) dir: bool,
-    /// Only if the key has this value
+    /// Remove the key only if it has this value
     #[arg(long, value_name = "VALUE", help_heading = "Keys")]
     pub(crate) with_value: Option<String>,
-    /// Only if the key was last changed at this index
+    /// Remove the key only if it was last modified at this index
     #[arg(long, value_name = "INDEX", help_heading = "Keys")]
     pub(crate) with_index: Option<u64>,
 }
@@ -180,7 +180,7 @@ pub(crate) struct RmArgs {
 /// Create a new key and print its value.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MkArgs {
-    /// The key; a directory with --in-order
+    /// Key to create; with --in-order, the directory to create it in
     pub(crate) key: String,
     /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
@@ -196,7 +196,7 @@ pub(crate) struct MkArgs {
 /// A directory and its time to live.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DirArgs {
-    /// The directory
+    /// Path of the directory in the store
     pub(crate) key: String,
     /// Seconds until the directory and its contents expire
     #[arg(long, value_name = "SECONDS")]
@@ -206,7 +206,7 @@ pub(crate) struct DirArgs {
 /// Update an existing key and print its value.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpdateArgs {
-    /// The key
+    /// Key to update
     pub(crate) key: String,
     /// The value; read from standard input if omitted
     #[arg(allow_hyphen_values = true)]
@@ -219,14 +219,14 @@ pub(crate) struct UpdateArgs {
 /// Remove a key or an empty directory.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RmdirArgs {
-    /// The directory
+    /// Empty directory or key to remove
     pub(crate) key: String,
 }
 
 /// Show a directory with everything below it as a tree.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TreeArgs {
-    /// The directory
+    /// Directory at the root of the tree
     #[arg(default_value = "/")]
     pub(crate) key: String,
     /// Also show each key's value
@@ -248,10 +248,10 @@ pub(crate) struct LookupArgs {
     /// Show only this container port
     #[arg(short, long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter)]
     pub(crate) port: Option<PortFilter>,
-    /// Only instances with this tag, such as the project of a compose file
+    /// Show only service instances with this tag, such as a Compose project name
     #[arg(long)]
     pub(crate) tag: Option<String>,
-    /// Print the list now and at each change, with an empty line after it, until Ctrl-C
+    /// Print the addresses now and again after each change, until Ctrl-C; an empty line ends each list
     #[arg(short, long)]
     pub(crate) watch: bool,
     /// Template for each address, or json; the fields are port, protocol, address and, if known, container
@@ -342,13 +342,13 @@ pub(crate) struct ExecWatchArgs {
     /// Watch the addresses of this service instead of a key
     #[arg(long, value_name = "NAME")]
     pub(crate) service: Option<String>,
-    /// Only this port of the service
+    /// Watch only this port of the service
     #[arg(long, value_name = "PORT[/PROTO]", value_parser = parse_port_filter, requires = "service")]
     pub(crate) port: Option<PortFilter>,
     /// Key prefix under which engines register containers
     #[arg(long, env, value_name = "KEY", default_value = "/services")]
     pub(crate) prefix: String,
-    /// The key; with --service, the command starts at this argument
+    /// Key to watch; with --service there is no key, and this is the command's first argument
     pub(crate) key: OsString,
     /// The command and its arguments
     #[arg(
@@ -371,7 +371,7 @@ pub(crate) struct ExecWatchArgs {
 /// The command gets the lock index in BERTH_LOCK_INDEX. The index increases with each holder, so it works as
 /// a fencing token: a database can reject writes with a lower index than the last one seen.
 ///
-/// On a store with the lock module the lock is at /mod/v2/lock/KEY; on other stores the queue consists of
+/// If the store serves etcd 0.4's lock module, the lock is at /mod/v2/lock/KEY; otherwise waiters queue as
 /// in-order keys under KEY.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LockArgs {
@@ -413,9 +413,9 @@ pub(crate) struct ElectArgs {
 
 /// Write keys as JSON lines, for `berth import --keys`.
 ///
-/// Each line is {"key":…,"value":…} or {"key":…,"dir":true}, with ttl, createdIndex and modifiedIndex. It reads the store one
-/// directory after the other, so changes made meanwhile may be missing. Listings have no hidden keys (_name): name them to export
-/// them.
+/// Each line is {"key":…,"value":…} or {"key":…,"dir":true}, with ttl, createdIndex and modifiedIndex.
+/// Directories are read one at a time, so concurrent changes may be missing. Hidden keys (_name) are exported
+/// only if given as arguments.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportArgs {
     /// Keys or directories, with a leading slash
@@ -449,7 +449,7 @@ pub(crate) struct ImportCommandArgs {
     /// Copy the v3 keys and leases of a running etcd; give its client URLs instead of the archive
     #[arg(long, help_heading = "From etcd 3", conflicts_with_all = ["reference", "change", "message", "keys"])]
     pub(crate) etcd: bool,
-    /// Keep replicating changes until Ctrl-C
+    /// After the initial copy, keep replicating etcd's changes until Ctrl-C
     #[arg(long, requires = "etcd", help_heading = "From etcd 3")]
     pub(crate) follow: bool,
     /// etcd user with read access to all keys; prompts for the password if it is omitted
@@ -517,7 +517,7 @@ pub(crate) enum MemberCommand {
 /// Exit code 5 means that at least one member is unhealthy.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HealthArgs {
-    /// Repeat every ten seconds until Ctrl-C
+    /// Repeat the health check every ten seconds until Ctrl-C
     #[arg(short, long)]
     pub(crate) forever: bool,
 }

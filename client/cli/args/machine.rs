@@ -20,7 +20,7 @@ pub(crate) enum MachineCommand {
     Active,
     /// Open a shell on a machine, or run a command there
     Ssh {
-        /// The machine
+        /// Name of the machine
         #[arg(value_name = "NAME")]
         machine: String,
         /// Command to run in the machine's shell
@@ -37,7 +37,7 @@ pub(crate) enum MachineCommand {
     Status(MachineName),
     /// Print details of a machine as JSON
     Inspect {
-        /// A template, such as {{.Driver.IPAddress}}
+        /// Format the output with a Go template, such as {{.Driver.IPAddress}}
         #[arg(short = 'f', long = "format", id = "template", value_name = "TEMPLATE")]
         format: Option<String>,
         #[command(flatten)]
@@ -63,7 +63,8 @@ pub(crate) enum MachineCommand {
     },
     /// Remove machines from the cluster
     ///
-    /// A local or virtual machine is deleted with all its data. Any other keeps berth, its containers and its data.
+    /// A machine of the local or qemu driver is deleted with all its data. A machine of the generic (ssh)
+    /// driver keeps its berth installation, containers and data.
     Rm {
         #[command(flatten)]
         machines: MachineNames,
@@ -130,7 +131,7 @@ pub(crate) struct MachineCreateArgs {
     /// Number of virtual CPUs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) qemu_cpu_count: u16,
-    /// Disk size, unless the image is larger
+    /// Disk size of the virtual machine; a base image that is already larger keeps its size
     #[arg(long, value_name = "MIB", default_value_t = 20_000)]
     pub(crate) qemu_disk_size: u32,
     /// Emulate the CPUs even if KVM is available
@@ -139,10 +140,10 @@ pub(crate) struct MachineCreateArgs {
     /// Address advertised to the other hosts; defaults to the source address of the machine's route to them
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub(crate) advertise_addr: Option<String>,
-    /// Host label; this flag and the next four may be repeated
+    /// Label for the new host; may be repeated, like the other --engine-* flags and --tls-san
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) engine_label: Vec<String>,
-    /// Any flag of berth dev, without its dashes
+    /// Extra flag for the machine's `berth dev` daemon, without the leading dashes
     #[arg(long, value_name = "FLAG=VALUE")]
     pub(crate) engine_opt: Vec<String>,
     /// Registry that the engine may use without TLS
@@ -165,7 +166,7 @@ pub(crate) struct MachineLsArgs {
     /// Filter by driver, state, name substring or label
     #[arg(long, value_name = "KIND=VALUE")]
     pub(crate) filter: Vec<String>,
-    /// A template, such as {{.Name}} {{.State}}
+    /// Format the output with a Go template, such as {{.Name}} {{.State}}
     #[arg(short = 'f', long = "format", id = "template", value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
 }
@@ -183,9 +184,9 @@ pub(crate) enum UserShell {
 /// Flags of `berth machine env`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineEnvArgs {
-    /// The machine
+    /// Name of the machine
     pub(crate) name: Option<String>,
-    /// Unset the variables instead
+    /// Print commands that unset the DOCKER_* variables instead of setting them
     #[arg(short, long)]
     pub(crate) unset: bool,
     /// Shell syntax to print; defaults to that of $SHELL
@@ -208,17 +209,17 @@ pub(crate) struct MachineScpArgs {
     pub(crate) quiet: bool,
 }
 
-/// One machine.
+/// Arguments of the commands that take one machine name.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineName {
-    /// The machine
+    /// Name of the machine
     pub(crate) name: String,
 }
 
-/// Several machines.
+/// Arguments of the commands that take one or more machine names.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MachineNames {
-    /// The machines
+    /// Names of the machines
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
 }

@@ -5,18 +5,18 @@ use clap::{ArgGroup, Args};
 
 /// Send notifications when services lose instances or the store loses quorum.
 ///
-/// Losses within one second are batched into one JSON document: `text` is a readable summary, and `notices`
-/// has the time, reason and number of remaining instances for each. Delivery is attempted five times.
-/// Restarts are not reported.
+/// Instances lost within one second are reported in one JSON notification: `text` is a readable summary, and
+/// `notices` has the time, reason and number of remaining instances for each loss. Delivery is attempted five
+/// times. Restarts are not reported.
 ///
 /// Example: berth notify --url "$CHAT_HOOK"
 #[derive(Debug, Clone, Args)]
 #[command(group = ArgGroup::new("receiver").required(true).multiple(true))]
 pub(crate) struct NotifyArgs {
-    /// Command that gets the document on its standard input
+    /// Command to run for each notification; it gets the JSON on standard input
     #[arg(long, value_name = "COMMAND", group = "receiver")]
     pub(crate) command: Option<String>,
-    /// URL to send the document to, by POST
+    /// Webhook URL to POST each JSON notification to
     #[arg(long, value_name = "URL", value_parser = parse_url, group = "receiver")]
     pub(crate) url: Option<HookUrl>,
     /// Services to report on; defaults to all
@@ -31,7 +31,7 @@ pub(crate) struct NotifyArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HookUrl {
     pub(crate) server: Endpoint,
-    /// The path with its query.
+    /// The webhook URL's path, including the query string.
     pub(crate) path: String,
 }
 

@@ -1,4 +1,4 @@
-//! Flags of backup and restore, and of the gateway.
+//! Flags of `berth backup`, `berth restore` and `berth proxy`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,8 +48,8 @@ pub(crate) struct RestoreArgs {
     /// Accept an etcd database without a trailing checksum, such as a copy of member/snap/db
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
-    /// A member's DATA/cluster directory, whose key decrypts the host and container records; defaults to the
-    /// one next to DATA/store
+    /// A member's DATA/cluster directory, which holds the key that decrypts the backup's host and container
+    /// records; defaults to the sibling of the DATA/store being restored
     #[arg(long, value_name = "DIR")]
     pub(crate) cluster_dir: Option<PathBuf>,
 }
@@ -70,7 +70,7 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:2379,127.0.0.1:4001"
     )]
     pub(crate) listen_client: Vec<String>,
-    /// Members by their peer URLs, instead of --endpoints
+    /// Names and peer URLs of the store members to forward to, instead of --endpoints
     #[arg(long, env, value_name = "NAME=URL[,..]")]
     pub(crate) initial_cluster: Option<String>,
     /// Domain whose SRV records (_etcd-client._tcp, _etcd-server._tcp) list the members, instead of --endpoints

@@ -86,7 +86,7 @@ pub(crate) struct ServiceFlags {
 /// The address of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceAddress {
-    /// `None` means this host's outbound address.
+    /// Host name or IP address of the service; `None` means this host's address on its default route.
     pub(crate) host: Option<String>,
     pub(crate) port: u16,
     pub(crate) protocol: String,

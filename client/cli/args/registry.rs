@@ -12,13 +12,13 @@ pub(crate) struct PullArgs {
     /// The image; the registry defaults to Docker Hub and the tag to `latest`
     #[arg(value_name = "NAME[:TAG|@DIGEST]")]
     pub(crate) image: String,
-    /// All tags of the repository
+    /// Pull all tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
     /// Platform to pull; only this machine's is supported
     #[arg(long, value_name = "OS/ARCHITECTURE")]
     pub(crate) platform: Option<String>,
-    /// Print only the name
+    /// Print only the image name, without progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
@@ -32,7 +32,7 @@ pub(crate) struct PushArgs {
     /// Push all local tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// Print only the name
+    /// Print only the image name, without progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
@@ -64,7 +64,7 @@ pub(crate) struct LoadArgs {
     /// Archive to read; defaults to standard input
     #[arg(short, long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// Print only the names
+    /// Print only the names of the loaded images
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }

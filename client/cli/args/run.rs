@@ -62,7 +62,7 @@ pub(crate) struct ExtraRunArgs {
     /// An annotation, shown by inspect
     #[arg(long, value_name = "KEY=VALUE", help_heading = "Process")]
     pub(crate) annotation: Vec<String>,
-    /// The runtime, by name
+    /// Name of the container runtime to use
     #[arg(long, value_name = "NAME", help_heading = "Process")]
     pub(crate) runtime: Option<String>,
 
@@ -86,7 +86,7 @@ pub(crate) struct ExtraRunArgs {
     #[arg(long, value_name = "PATH", help_heading = "Limits")]
     pub(crate) cgroup_parent: Option<String>,
 
-    /// User namespace: host
+    /// User namespace: pass host to share the host's
     #[arg(long, value_name = "MODE", help_heading = "Privileges")]
     pub(crate) userns: Option<String>,
 }

@@ -176,7 +176,8 @@ pub(crate) struct StoreFlags {
     pub(crate) tls: TlsFlags,
 }
 
-/// Requires at least 128 MiB; with less, the largest request would exceed its share of the budget.
+/// Parses `--memory-budget`. The minimum is 128 MiB: with less, a request of the maximum size would not fit
+/// in the memory set aside for requests.
 fn parse_memory_budget(text: &str) -> Result<u64, &'static str> {
     let bytes = u64::try_from(berth_wire::size::bytes(text)?).ok();
     bytes
@@ -192,7 +193,8 @@ fn parse_nonzero_limit(text: &str) -> Result<usize, String> {
     }
 }
 
-/// Parses a host without scheme or port; the port comes from each published port.
+/// Parses `--advertise-host`: a host name or IP address without scheme or port, since it is combined with
+/// each container's published ports.
 fn parse_host(text: &str) -> Result<String, String> {
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
     if !is_address && text.contains([':', '/', ' ']) {
@@ -240,7 +242,7 @@ pub(crate) struct EngineFlags {
     /// a known format. If the front end exits, so does the engine; containers keep running.
     #[arg(long, env, help_heading = "Engine")]
     pub(crate) privilege_split: bool,
-    /// User of the front-end process, by ID or name; run nothing else as this user
+    /// User (ID or name) of the unprivileged process that --privilege-split starts; run nothing else as this user
     #[arg(
         long,
         env,
@@ -389,8 +391,8 @@ pub(super) fn layout_value_parser() -> impl TypedValueParser<Value = RegistryLay
 ///
 /// For containers: docker -H unix:///run/berth/berth.sock run -d --name web -p 8000:80 IMAGE
 ///
-/// Both log to standard error; BERTH_LOG sets the level (error, warn, info, debug). SIGINT and SIGTERM shut
-/// down cleanly, and a restart on the same data resumes from the previous state.
+/// The store and the engine log to standard error; BERTH_LOG sets the level (error, warn, info, debug).
+/// SIGINT and SIGTERM shut down cleanly, and a restart on the same data resumes from the previous state.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DevArgs {
     /// TOML config file whose keys are this command's flag names; flags and environment variables override it
@@ -404,7 +406,8 @@ pub(crate) struct DevArgs {
     /// Host label, used by placement constraints in a cluster; may be repeated
     #[arg(long, env, value_name = "NAME=VALUE", value_delimiter = ',')]
     pub(crate) label: Vec<String>,
-    /// Seconds that a store member's host may be unreachable before this host, if it is a gateway, replaces that member
+    /// Seconds that a store member may be unreachable before this host takes its place; applies only if this
+    /// host is a gateway (a proxy, not a member)
     #[arg(long, env, value_name = "SECONDS", default_value_t = 600)]
     pub(crate) replace_member_after: u64,
     #[command(flatten)]
@@ -473,7 +476,7 @@ pub(crate) struct EngineArgs {
 /// its processes, mounts, network interfaces, firewall tables, cgroups and files.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DemoArgs {
-    /// Leave everything up until Ctrl-C
+    /// Keep the demo's servers and containers running until Ctrl-C
     #[arg(long)]
     pub(crate) keep: bool,
     /// TTL in seconds of a container's registration

@@ -67,7 +67,7 @@ impl ExecArgs {
         }
     }
 
-    /// The container.
+    /// The container's name or ID, which is the first positional argument.
     pub(crate) fn container(&self) -> &str {
         self.words.first().map_or("", String::as_str)
     }
@@ -154,7 +154,7 @@ pub(crate) struct LogsArgs {
     /// Show the labels and environment variables logged with each line
     #[arg(long)]
     pub(crate) details: bool,
-    /// The last N lines, or all
+    /// Number of lines to show from the end of the log, or all
     #[arg(
         short = 'n',
         long,

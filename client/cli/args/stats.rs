@@ -5,7 +5,7 @@ use clap::Args;
 /// Pause all processes in containers
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PauseArgs {
-    /// Names or ids
+    /// Containers to pause, by name or ID
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
 }
@@ -13,7 +13,7 @@ pub(crate) struct PauseArgs {
 /// Resume paused containers
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UnpauseArgs {
-    /// Names or ids
+    /// Containers to resume, by name or ID
     #[arg(required = true, value_name = "CONTAINER")]
     pub(crate) containers: Vec<String>,
 }

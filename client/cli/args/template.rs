@@ -23,7 +23,7 @@ pub(crate) struct TemplateArgs {
     /// Command that validates a new file, {{.src}}, before it replaces {{.dest}}
     #[arg(long, value_name = "COMMAND")]
     pub(crate) check: Option<String>,
-    /// Command that runs after files have changed; with {{.src}}, for each of them
+    /// Command to run after output files have changed; if it contains {{.src}}, it runs once per changed file
     #[arg(long, value_name = "COMMAND")]
     pub(crate) reload: Option<String>,
     /// Render the files once and exit

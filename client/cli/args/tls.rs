@@ -30,7 +30,7 @@ pub(crate) struct TlsFlags {
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// CA bundle for verifying client certificates, PEM; does not require them by itself
+    /// CA bundle for verifying client certificates, PEM; certificates stay optional without --client-cert-auth
     #[arg(long, env, value_name = "FILE")]
     pub(crate) trusted_ca_file: Option<PathBuf>,
     /// Require a client certificate signed by --trusted-ca-file
@@ -99,7 +99,7 @@ pub(crate) struct StoreTlsFlags {
     pub(crate) store_key_file: Option<PathBuf>,
 }
 
-/// TLS flags of a gateway, for both client and upstream connections.
+/// TLS flags of `berth proxy`, for both client and upstream connections.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Gateway TLS")]
 pub(crate) struct GatewayTlsFlags {
@@ -109,7 +109,7 @@ pub(crate) struct GatewayTlsFlags {
     /// Private key of --cert-file, PEM
     #[arg(long, env, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
-    /// CA bundle for verifying client certificates, PEM; does not require them by itself
+    /// CA bundle for verifying client certificates, PEM; certificates stay optional without --client-cert-auth
     #[arg(long, env, value_name = "FILE")]
     pub(crate) trusted_ca_file: Option<PathBuf>,
     /// Require a client certificate signed by --trusted-ca-file

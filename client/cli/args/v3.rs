@@ -6,7 +6,7 @@ use berth_node::{AutoCompaction, V3Limits};
 use berth_wire::duration::nanoseconds;
 use clap::Args;
 
-/// Limits and compaction.
+/// Flags for the v3 API's limits and automatic compaction.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct V3Flags {
     /// Quota in bytes for v3 keys, history and leases, above which puts are rejected; 0: 2 GiB, capped at a

@@ -91,9 +91,9 @@ fn spawn_and_supervise(holder: &OwnedFd) -> io::Result<GuardReport> {
     };
     guard.command = command.spawn()?.as_raw();
     drop(input);
-    // Move to a new session so that the guard, as the command's parent, does not keep the command's process
-    // group from becoming orphaned; Ctrl-Z does not stop an orphaned group, which no shell would resume.
-    // `setsid` fails only for a group leader, which this process is not.
+    // Call `setsid`, so that the guard does not count as a same-session parent of the command's process
+    // group. Otherwise the group could never become orphaned, and Ctrl-Z could suspend it with no shell left
+    // to resume it. `setsid` fails only for a group leader, which this process is not.
     let _ = nix::unistd::setsid();
     Ok(GuardReport::Ended(guard.supervise()))
 }
@@ -130,7 +130,7 @@ impl Guard {
                 GuardAction::Wait(None) => self.wait(None, None),
                 GuardAction::Wait(Some(until)) => match until.create_timerfd() {
                     Ok(timer) => self.wait(Some(&timer), None),
-                    // The host is out of memory or descriptors.
+                    // The timer could not be created (out of memory or file descriptors), so fall back to polling.
                     Err(_) => self.wait(None, Some(&POLL_INTERVAL)),
                 },
             }
@@ -162,7 +162,7 @@ impl Guard {
                     return;
                 }
             };
-            // Both sides are the same binary, so messages always parse.
+            // The guard and its parent process run the same binary, so messages always parse.
             match request {
                 Ok(GuardMessage::Hold(lease)) => self.state.set_lease(lease),
                 Ok(GuardMessage::Lose) => self.state.on_lease_lost(BootTime::now()),

@@ -34,7 +34,8 @@ pub(crate) struct ReceivedSignal {
 }
 
 impl Signals {
-    /// Must be called before any other thread starts, or that thread would receive the signals.
+    /// Blocks the forwarded signals and opens a signalfd for them. Must be called before any other thread
+    /// starts, or that thread would receive the signals.
     pub(crate) fn new() -> io::Result<Self> {
         let signals: SigSet = FORWARDED_SIGNALS.into_iter().collect();
         signals.thread_block()?;
@@ -42,7 +43,7 @@ impl Signals {
         Ok(Self(register_async_fd(SignalFd::with_flags(&signals, flags)?)?))
     }
 
-    /// Discards pending signals. A Ctrl-C that ends the command immediately may be read only after its exit.
+    /// Discards pending signals, such as a Ctrl-C that killed the command before this process read its own SIGINT.
     pub(crate) fn discard_pending(&mut self) {
         while let Ok(Some(_)) = self.0.get_ref().read_signal() {}
     }

@@ -22,13 +22,14 @@ pub(super) struct TerminationState {
     is_signalled: bool,
     /// The command's exit code, once it has exited.
     code: Option<u8>,
-    /// The guard initiated the termination.
+    /// Whether the supervisor itself is terminating the command, because the lock is lost or expiring, or its
+    /// holder exited.
     is_aborted: bool,
-    /// Deadline by which all processes must be gone.
+    /// Deadline by which the command and all its descendants must have exited.
     deadline: Option<BootTime>,
 }
 
-/// The guard's next action.
+/// The next action of the guard process, which supervises the command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GuardAction {
     /// Wait until this time, or indefinitely.

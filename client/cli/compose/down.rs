@@ -1,4 +1,4 @@
-//! `berth compose down`.
+//! `berth compose down`: stops and removes a project's containers and networks.
 
 use berth_compose::{DownOptions, ImageRemoval, Plan};
 
@@ -8,7 +8,7 @@ use crate::args::DownArgs;
 use crate::exit::Outcome;
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
-    // Pass the project only for `--rmi`, since that triggers image lookups.
+    // Passing the project makes `fetch_resources` look up its images, which only `--rmi` needs.
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
     let resources = super::fetch_resources(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &resources)?;

@@ -1,4 +1,4 @@
-//! `berth compose events`.
+//! `berth compose events`: streams the events of a project's containers.
 
 use berth_compose::names;
 use berth_wire::docker::EventMessage;

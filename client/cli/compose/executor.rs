@@ -12,8 +12,8 @@ use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
 use crate::terminal::report;
 
-/// Maximum concurrent engine calls. Steps that only wait for a container are not counted, since it may depend
-/// on other steps running.
+/// Maximum concurrent engine calls. Steps that only wait for a container do not count, or they could block
+/// the very steps that the container needs.
 const MAX_CONCURRENT_CALLS: usize = 16;
 
 /// Poll interval while waiting for a container to become healthy.

@@ -147,7 +147,7 @@ fn build_args(service: &Service, build: &Build) -> BuildArgs {
 pub(super) async fn pull(client: &EngineClient, project: &Project, args: &ComposePullArgs) -> Outcome {
     let selected = project.with_dependencies(&args.services, !args.include_deps)?;
     let services = selected.iter().filter_map(|name| project.services.get(name));
-    // Locally built images are not in a registry.
+    // Skip services with a `build` section: their images are not in a registry.
     let services = services.filter(|service| service.build.is_none());
     match pull_all(client, services.collect(), args.quiet).await {
         Err(failure) if args.ignore_pull_failures => {
@@ -309,7 +309,7 @@ async fn pull_one(
             Some(id) => format!("{image} {id}"),
             None => image.clone(),
         });
-        // The receiver is gone after a failure.
+        // Ignore send errors: the progress receiver is dropped once a pull has failed.
         drop(progress_tx.send(message).await);
     }
     Ok(())

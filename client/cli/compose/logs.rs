@@ -19,7 +19,7 @@ use crate::terminal::{eprint_line, print};
 /// Capacity of the log line queue; readers block when it is full.
 const LINE_QUEUE_CAPACITY: usize = 256;
 
-/// Longer log lines are split.
+/// Maximum length of a printed log line; longer lines are split.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// ANSI colour codes for the name prefixes.
@@ -176,7 +176,7 @@ impl LogSource {
         let text = String::from_utf8_lossy(line);
         let text = format!("{}{}\n", self.prefix, text.trim_end_matches(['\r', '\n']));
         line.clear();
-        // The receiver is gone when this process is exiting.
+        // Ignore send errors: the log printer is dropped only when this process is exiting.
         drop(lines.send(LogEvent::Line(text)).await);
     }
 

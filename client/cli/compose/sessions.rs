@@ -64,7 +64,7 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
         ..CreationArgs::default()
     };
     let executor = PlanExecutor::new(client);
-    // An optional dependency may belong to an inactive profile.
+    // Skip dependencies missing from the project: an optional one may belong to an inactive profile.
     let dependencies = service.depends_on.keys();
     let dependencies: Vec<String> = dependencies
         .filter(|name| project.services.contains_key(*name))

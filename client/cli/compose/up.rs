@@ -118,7 +118,7 @@ pub(super) async fn converge(
     executor.execute(project.up(&resources, options)?).await
 }
 
-/// Updates the exit code when a container exits: the `--exit-code-from` service determines it, whenever it exits.
+/// Returns the exited container's code if it belongs to the `--exit-code-from` service, otherwise `code` unchanged.
 fn updated_exit_code(args: &UpArgs, exited: &ServiceExit, code: u8) -> u8 {
     if args.exit_code_from.as_ref() == Some(&exited.service) {
         exit::from_container_code(exited.code)

@@ -1,4 +1,4 @@
-//! `berth ambassador`: binds the configured ports and starts an ambassador on them.
+//! `berth ambassador`: binds the configured ports and forwards their traffic to service instances.
 
 use std::net::SocketAddr;
 use std::time::Duration;

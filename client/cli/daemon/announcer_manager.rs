@@ -1,4 +1,5 @@
-//! Starts an engine's announcer, and restarts it when the host's advertised address changes.
+//! Starts the announcer, the task that registers an engine's containers in the store, and restarts it when
+//! the host's advertised address changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use berth_discovery::follow::IDLE_CONNECTION_TIMEOUT;
 use berth_discovery::reachability::own_network_namespace_id;
 use berth_wire::registration::Registrations;
 
-/// The list of registered keys, in the engine's data directory.
+/// File in the engine's data directory that lists the store keys registered for its containers.
 const REGISTERED_KEYS_FILE: &str = "registered.json";
 
-/// Stop channel and task handle of a running announcer.
+/// Stop channel and task handle of a running announcer (service registration task).
 type RunningAnnouncer = (oneshot::Sender<KeysAtShutdown>, JoinHandle<()>);
 
-/// Starts and restarts the announcer; at most one runs at a time.
+/// Starts and restarts the announcer (service registration task); at most one runs at a time.
 #[derive(Debug)]
 pub(crate) struct AnnouncerManager {
     store: EtcdClient,
@@ -58,11 +59,12 @@ impl AnnouncerManager {
         Ok(manager)
     }
 
-    /// Restarts the announcer with this cluster's settings. `--advertise-host` overrides the cluster's address.
+    /// Restarts service registration with this cluster's settings. `--advertise-host` overrides the address
+    /// that the cluster advertises for this host.
     pub(crate) async fn advertise(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
         let mut running = self.running.lock().await;
         if let Some((stop, announcer)) = running.take() {
-            // The send fails only if the announcer has already exited.
+            // Sending the stop signal fails only if the registration task has already exited.
             let _ = stop.send(KeysAtShutdown::Keep);
             drop(announcer.await);
         }
@@ -87,10 +89,10 @@ impl AnnouncerManager {
         Ok(())
     }
 
-    /// Stops the running announcer.
+    /// Stops the service registration task and waits for it to exit.
     pub(crate) async fn stop(&self, keys_at_shutdown: KeysAtShutdown) {
         if let Some((stop, announcer)) = self.running.lock().await.take() {
-            // The send fails only if the announcer has already exited.
+            // Sending the stop signal fails only if the registration task has already exited.
             let _ = stop.send(keys_at_shutdown);
             drop(announcer.await);
         }

@@ -14,7 +14,8 @@ use crate::exit::{FAILED, Failure, Outcome, store_failure};
 use crate::keys::kv::Session;
 use crate::terminal::{eprint_line, print};
 
-/// Bytes written between syncs. One large sync at the end would stall the log of a member on the same disk.
+/// Bytes of backup written between fsyncs. One large fsync at the end would stall the WAL of a store member
+/// on the same disk.
 const FSYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// Extracts the message from the JSON error of a rejected backup request.
@@ -31,7 +32,7 @@ fn backup_error(error: SdkError) -> Failure {
 /// Takes a backup of a live member.
 pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) -> Outcome {
     let file = &args.file;
-    // Fail early, before the request; `link` checks again when the file is put in place.
+    // Fail before downloading if the backup file exists; the final hard link checks again atomically.
     if file.symlink_metadata().is_ok() {
         return Err(Failure::usage(format!("{}: already exists", file.display())));
     }
@@ -187,7 +188,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     Ok(0)
 }
 
-/// Says what a restore has left out or could not check.
+/// Warns about data that a restore omitted or could not verify.
 fn warn_about_incomplete_restore(
     restored: &berth_node::RestoredMember,
     options: &RestoreOptions,

@@ -1,5 +1,6 @@
-//! `berth engine --stop-containers --until-stdin-ends < /dev/null` only cleans up after an earlier engine. It must not start
-//! containers for their restart policy: it knows no cluster, and they may run on another host by now.
+//! Cleanup-only mode: `berth engine --stop-containers --until-stdin-ends < /dev/null` just removes what an
+//! earlier engine left. It must ignore restart policies, because it has no cluster connection and the
+//! containers may have been rescheduled to another host.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;

@@ -18,7 +18,7 @@ use crate::daemon::tls::ListenerKind;
 use crate::daemon::userns;
 use crate::docker::system::VERSION;
 
-/// Exists if the kernel supports IPv6.
+/// A procfs file that exists only if the kernel supports IPv6.
 const IPV6_PROC_FILE: &str = "/proc/net/if_inet6";
 
 /// etcd's maximum election timeout, in milliseconds.
@@ -48,9 +48,9 @@ fn validate_raft_timing(heartbeat: u64, election: u64) -> Result<(), String> {
 /// Which spelling of the address flags to use in error messages.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FlagStyle {
-    /// `--listen-client`
+    /// Berth's flag spelling, such as `--listen-client`.
     Berth,
-    /// `--listen-client-urls`
+    /// etcd's flag spelling, such as `--listen-client-urls`.
     Etcd,
 }
 

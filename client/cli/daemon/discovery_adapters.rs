@@ -8,7 +8,7 @@ use berth_engine::{Confirmation, Engine};
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 
-/// Reports the announcer's results to the engine.
+/// Notifies the engine whether its containers were successfully registered in the store.
 #[derive(Debug)]
 pub(crate) struct RegistrationResultReporter(pub(crate) Confirmation);
 

@@ -17,7 +17,7 @@ use crate::daemon::config;
 /// Default DNS listen address; reachable only from this host.
 const DEFAULT_DNS_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8600);
 
-/// Attempts to find a port that is free for both UDP and TCP.
+/// Maximum number of attempts to find a port that is free for both UDP and TCP.
 const MAX_BIND_ATTEMPTS: usize = 16;
 
 /// The networks of the in-process engine.
@@ -39,8 +39,8 @@ pub(crate) fn allow_containers(server: &DnsServer, engine: &EngineHandle) {
     server.allow_networks(EngineNetworks(engine.clone()));
 }
 
-/// Binds the DNS ports. Without the flag, binds the default address if `use_default` is set, and only warns
-/// if it is in use.
+/// Binds the DNS ports. Without `--listen-dns`, binds the default address if `use_default` is set, and only
+/// warns if that address is in use.
 pub(crate) async fn listen(flags: &DnsFlags, use_default: bool) -> anyhow::Result<DnsListeners> {
     let zone = Zone::parse(&flags.dns_suffix)?;
     let texts = flags.listen_dns.iter().flatten();
@@ -105,7 +105,7 @@ mod tests {
         let address = udp.local_addr().expect("an address").to_string();
         let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by TCP: ")));
-        // A conflict on UDP alone also fails.
+        // Binding also fails if only the UDP port is in use.
         drop(tcp);
         let error = listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by UDP: ")));

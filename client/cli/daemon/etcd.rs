@@ -64,7 +64,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     }
 }
 
-/// The gateway configuration and log level, if the flags select gateway mode.
+/// The proxy configuration and log level, if the flags select etcd's proxy mode.
 fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Level)>, FlagError> {
     match parsed.get("proxy").unwrap_or("off") {
         "off" | "" | "on" | "readonly" => {}
@@ -145,12 +145,12 @@ fn help() -> String {
 struct Settings {
     node: NodeConfig,
     level: log::Level,
-    /// Gateway configuration to fall back to if discovery finds the cluster full.
+    /// Configuration for running as a proxy if discovery finds that the cluster already has all its members.
     fallback: Option<ProxyConfig>,
 }
 
-/// The gateway configuration to use if discovery finds the cluster full. Flags that are invalid for a gateway
-/// are an error only if `--discovery-fallback` was given explicitly.
+/// The proxy configuration to use if discovery finds the cluster full. Flags that are invalid for a proxy are
+/// an error only if `--discovery-fallback` was given explicitly.
 fn discovery_fallback_config(
     parsed: &ParsedFlags,
     flags: &StoreFlags,

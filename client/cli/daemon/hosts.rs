@@ -26,12 +26,12 @@ use berth_discovery::announce::{hostname, services_directory};
 pub(crate) struct HostStore {
     process_store: Arc<InProcessStore>,
     cluster: Arc<Cluster>,
-    /// A store client, which works whether this host runs a member or a gateway.
+    /// A store client, which works whether this host runs a store member or only a proxy to the members.
     pub(crate) client: EtcdClient,
 }
 
 impl HostStore {
-    /// Starts the store in its last recorded role.
+    /// Starts the store in the role (standalone, cluster member or proxy) that this host had when it last ran.
     pub(crate) async fn start(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
         let labels = parse_host_labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
@@ -112,7 +112,8 @@ impl HostStore {
         self.cluster.registration_settings()
     }
 
-    /// The start gate that blocks containers which may have been rescheduled while the engine was down.
+    /// The engine hook that delays starting containers which may have been rescheduled to another host while
+    /// the engine was down.
     pub(crate) fn container_start_gate(&self) -> Arc<dyn StartGate> {
         Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
     }
@@ -122,7 +123,7 @@ impl HostStore {
         self.cluster.on_engine_shutdown(keeps_containers).await;
     }
 
-    /// Attaches the engine's announcer, which registers containers at this host's address.
+    /// Attaches the task that registers the engine's containers in the store under this host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         self.process_store.set_announcer(announcer);
     }

@@ -16,8 +16,8 @@ pub(crate) fn register_written_dir(directory: &Path) {
     written.push(directory.to_owned());
 }
 
-/// Returns a hint if a registered directory's file system is out of inodes. Client commands register none and
-/// check the working directory.
+/// Returns an error hint if a directory passed to `register_written_dir` is on a file system with no free
+/// inodes. If there are none, as in client commands, checks the working directory.
 pub(crate) fn exhaustion_hint() -> Option<String> {
     let written = WATCHED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
     let here = [PathBuf::from(".")];

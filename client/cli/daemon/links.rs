@@ -1,5 +1,5 @@
-//! Container links to remote services: the engine owns the sockets, and an in-process ambassador forwards
-//! their traffic.
+//! Container links (`--link`) to remote services: the engine opens the listening sockets, and an in-process
+//! proxy (the ambassador) forwards their traffic.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -27,7 +27,8 @@ const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct StoreLinkResolver {
     store: EtcdClient,
     services: SharedServices,
-    /// Task that watches the store, started on the first link unless the cache is updated elsewhere.
+    /// Task that keeps the service cache in sync with the store. Started when the first link is used, unless
+    /// another component already updates the cache.
     watcher: OnceLock<JoinSet<()>>,
 }
 

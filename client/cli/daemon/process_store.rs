@@ -1,5 +1,6 @@
-//! The store of `berth dev`: a standalone member, a cluster member, or none if the host is a gateway. It can
-//! be swapped while the engine, DNS and clients keep running, because its addresses do not change.
+//! The in-process store of `berth dev`: a standalone member, a cluster member, or none if the host only
+//! proxies to other members. The role can change while the engine, DNS and clients keep running, because the
+//! client addresses stay the same.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -31,7 +32,7 @@ use crate::daemon::tls;
 /// Timeout for starting a member, which may first have to be admitted by the others.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Advice for serving HTTPS on any cluster host, appended to error messages.
+/// Error message hint: serve HTTPS by putting `berth proxy` in front of the store's plaintext address.
 const HTTPS_PROXY_HINT: &str =
     "give those addresses and their certificates to a berth proxy in front of the plain address";
 
@@ -42,7 +43,8 @@ pub(crate) struct InProcessStore {
     data_dir: PathBuf,
     directories: StoreDirectories,
     node: Mutex<Option<Node>>,
-    /// See [`StoreControl::is_data_missing`].
+    /// Set if this host should run a store member but its data directory is missing; see
+    /// [`StoreControl::is_data_missing`].
     is_data_missing: AtomicBool,
     /// The client addresses as first bound; reused after a role change so that clients keep working.
     addresses: StdMutex<Vec<SocketAddr>>,
@@ -74,16 +76,18 @@ impl InProcessStore {
         }
     }
 
-    /// Attaches the engine's announcer, which registers containers at this host's address.
+    /// Attaches the task that registers the engine's containers in the store under this host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         drop(self.announcer.set(Arc::clone(announcer)));
     }
 
     /// Starts the store at process startup.
     pub(crate) async fn start(&self, role: StoreRole) -> anyhow::Result<()> {
-        // A removed member is not started; the host becomes a gateway once it checks its store.
+        // Do not start a member that was removed from the cluster; the host switches to proxying when it next
+        // checks its store.
         let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
-        // Starting with an empty store instead would acknowledge writes that never reach the cluster.
+        // Do not start a member whose data is missing: an empty store would acknowledge writes that never
+        // reach the cluster.
         let is_missing = matches!(role, StoreRole::Member(_)) && !Node::exists(&self.data_dir);
         self.is_data_missing.store(is_missing, Ordering::Relaxed);
         if is_missing {
@@ -94,7 +98,7 @@ impl InProcessStore {
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
-        // If no member starts, the gateway serves on these addresses.
+        // Record the client addresses, so that the proxy can listen on them if no store member starts.
         let plain = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
         let count = plain.len();
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
@@ -107,7 +111,7 @@ impl InProcessStore {
         Ok(())
     }
 
-    /// The store's client URLs, whether a member or the gateway serves them.
+    /// The store's client URLs, whether a local member or the proxy serves them.
     pub(crate) async fn urls(&self) -> String {
         match &*self.node.lock().await {
             Some(node) => node.client_urls().join(","),
@@ -125,7 +129,7 @@ impl InProcessStore {
         }
     }
 
-    /// The settings of a store in this role; none for a gateway.
+    /// The store member's configuration for this role; `None` if the host only runs a proxy.
     fn config(&self, role: StoreRole) -> anyhow::Result<Option<NodeConfig>> {
         let mut config = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?;
         match role {

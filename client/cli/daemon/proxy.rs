@@ -1,4 +1,5 @@
-//! `berth proxy` and `etcd --proxy on`: a gateway to the members that stores no keys.
+//! `berth proxy` and `etcd --proxy on`: a proxy (gateway) that forwards requests to the store members and
+//! holds no keys.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -76,8 +77,8 @@ fn count_member_sources(settings: &ProxyConfig) -> usize {
     sources.into_iter().filter(|given| *given).count()
 }
 
-/// The gateway that a store falls back to when discovery finds the cluster full. It presents its
-/// client-facing certificate to the members.
+/// The proxy configuration that a store falls back to when discovery finds the cluster full. The proxy
+/// authenticates to the members with its server certificate.
 pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> {
     let defaults: ProxyArgs = ParsedFlags::default()
         .to_clap_flags()
@@ -97,8 +98,9 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
     })
 }
 
-/// Derives a gateway's TLS settings from a member's. Upstream connections use the client-facing certificate,
-/// or else the peer certificate. An http-only gateway uses its certificate only upstream.
+/// Derives a proxy's TLS settings from a member's. Connections to members use the `--cert-file` settings, or
+/// the peer ones if those are unset. A proxy that listens only on http uses its certificate only for those
+/// connections.
 fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
     let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
         (peers, ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"])
@@ -195,7 +197,8 @@ impl GatewayTlsFlags {
     }
 }
 
-/// Whether to run as a gateway. As in etcd, the data directory's previous role overrides `--proxy`.
+/// Whether to run as a proxy. As in etcd, a data directory already used by a member or a proxy keeps that
+/// role regardless of `--proxy`.
 pub(crate) fn is_gateway_mode(parsed: &ParsedFlags, data_dir: &Path) -> bool {
     let on = matches!(parsed.get("proxy"), Some("on" | "readonly"));
     (on || data_dir.join("proxy").is_dir()) && !data_dir.join("member").exists()

@@ -1,4 +1,4 @@
-//! The composition root: starts the store, engine and announcer, and shuts them down in the right order.
+//! Server entry points: start the store, engine and service registration, and shut them down in the right order.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::exit::INTERRUPTED;
 use crate::terminal::StopSignals;
 use berth_discovery::announce::KeysAtShutdown;
 
-/// Runs a store and an engine that registers in it.
+/// Runs `berth dev`: a store, and an engine that registers its containers in that store.
 pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(false)?;
     require_root()?;
@@ -83,7 +83,7 @@ pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Resu
     stop_result.and(run_result)
 }
 
-/// Runs a store.
+/// Runs `berth store`, the key-value store server.
 pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(args.until_stdin_ends)?;
     let config = config::build_node_config(&args.store, &args.data_dir, FlagStyle::Berth)?;
@@ -94,7 +94,7 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     }
     let settings = config.tls.client.clone();
     let gateway = may_forward.then(|| proxy::fallback_config(&config)).transpose()?;
-    // A data directory keeps its previous role, member or gateway.
+    // A data directory that was last used by a proxy starts as a proxy again, not as a member.
     let was_gateway = proxy::state_file(&args.data_dir).exists() && !args.data_dir.join("member").exists();
     let node = match gateway {
         Some(gateway) if was_gateway => return run_gateway(shutdown, gateway).await,
@@ -122,7 +122,7 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs an engine.
+/// Runs `berth engine`, the container daemon.
 pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(args.until_stdin_ends)?;
     require_root()?;
@@ -170,13 +170,13 @@ pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
     })
 }
 
-/// Runs a gateway.
+/// Runs `berth proxy`, which forwards client requests to store members.
 pub(crate) async fn run_proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()> {
     let shutdown = init_process(false)?;
     run_gateway(shutdown, proxy::config_from_args(global, args)?).await
 }
 
-/// Runs an ambassador.
+/// Runs `berth ambassador`, which forwards connections to service instances.
 pub(crate) async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
     let mut shutdown = init_process(false)?;
     let ambassador = ambassador::start(store, args).await?;
@@ -186,7 +186,7 @@ pub(crate) async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> 
     Ok(())
 }
 
-/// Runs a gateway until shutdown. Logging must already be initialized.
+/// Runs a store proxy until shutdown. Logging must already be initialized.
 pub(crate) fn run_gateway_blocking(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -259,7 +259,7 @@ fn local_store_client(node: &Node, settings: &TlsSettings) -> anyhow::Result<Etc
     Ok(EtcdClient::from_list(&node.client_urls().join(","))?.with_tls(tls))
 }
 
-/// A running engine and its announcer.
+/// A running engine and the task that registers its containers in the store.
 struct RunningEngine {
     daemon: Daemon,
     announcer: Option<Arc<AnnouncerManager>>,

@@ -2,9 +2,9 @@
 //!
 //! | directory | holds |
 //! |---|---|
-//! | `store` | the running store's data, or a gateway host's standalone data |
-//! | `store.before-join` | the host's own data, while `store` is a member of a cluster |
-//! | `store.is-member` | an empty marker file for that state; older versions could leave a `store.before-join` behind without it |
+//! | `store` | the running store's data; on a host that only proxies, its standalone data from before joining |
+//! | `store.before-join` | the host's standalone data, saved while `store` holds a cluster member's data |
+//! | `store.is-member` | an empty marker that `store` holds a cluster member's data; a `store.before-join` without it is a leftover of an older version |
 //! | `store.left-N` | data that no store uses any more; only an operator removes it |
 
 use std::fs::{self, File};
@@ -19,7 +19,7 @@ pub(super) struct StoreDirectories {
     current: PathBuf,
     saved: PathBuf,
     marker: PathBuf,
-    /// Directories that were set aside and not yet reported to a client.
+    /// Data directories renamed to `store.left-N` that have not yet been reported to the user.
     set_aside: Mutex<Vec<PathBuf>>,
 }
 
@@ -37,8 +37,8 @@ impl StoreDirectories {
         self.saved.exists() && self.marker.exists()
     }
 
-    /// Frees the data directory for a new member. If an interrupted attempt has saved the host's data already, the directory holds
-    /// that attempt's member.
+    /// Renames the host's standalone data to `store.before-join`, freeing the data directory for a new
+    /// member. If an interrupted join already did so, archives that attempt's member data instead.
     pub(super) fn save(&self) -> anyhow::Result<()> {
         if self.has_pre_join_data() {
             return self.archive_directory(&self.current);
@@ -48,7 +48,8 @@ impl StoreDirectories {
         rename(&self.current, &self.saved)
     }
 
-    /// Undoes [`Self::save`] when the new member did not start. It never had a vote or a client, so its files are removed.
+    /// Undoes [`Self::save`] after the new member failed to start. The member never voted or served a client,
+    /// so its files are deleted.
     pub(super) fn undo_save(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(&self.current) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -58,7 +59,7 @@ impl StoreDirectories {
         }
     }
 
-    /// Sets a member's data aside, and brings back the host's own if it had any.
+    /// Archives the cluster member's data, and restores the host's pre-join data if there is any.
     pub(super) fn restore(&self) -> anyhow::Result<()> {
         self.archive_directory(&self.current)?;
         rename(&self.saved, &self.current)?;
@@ -68,7 +69,7 @@ impl StoreDirectories {
     /// Sets the saved pre-join data aside permanently; the host keeps its current data.
     pub(super) fn archive_pre_join_data(&self) -> anyhow::Result<()> {
         self.archive_directory(&self.saved)?;
-        // The marker has no effect without the saved data, so errors are ignored.
+        // Ignore errors: the `store.is-member` marker has no effect once `store.before-join` is gone.
         drop(fs::remove_file(&self.marker));
         Ok(())
     }

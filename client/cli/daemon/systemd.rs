@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 /// Environment variable with systemd's notification socket; unset if no notification is expected.
 const NOTIFY_SOCKET_ENV_VAR: &str = "NOTIFY_SOCKET";
 
-/// Exists if the host is running systemd.
+/// A directory that exists only if the host is running systemd.
 const SYSTEMD_RUN_DIR: &str = "/run/systemd/system";
 
 /// Timeout for `systemctl`, in seconds.

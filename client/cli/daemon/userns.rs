@@ -67,7 +67,7 @@ fn id_map_for_owner(text: &str) -> anyhow::Result<IdMap> {
     Ok(IdMap {
         users: read_subid_range(SUBUID, &[&user])?,
         groups: match &group {
-            // The group's entry takes precedence over the user's.
+            // In `/etc/subgid`, prefer the group's entry and fall back to the user's.
             Some(group) => read_subid_range(SUBGID, &[group, &user])?,
             None => read_subid_range(SUBGID, &[&user])?,
         },

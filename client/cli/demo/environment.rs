@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::janitor::{JANITOR_SUBCOMMAND, READY};
 use crate::daemon::config;
 
-/// Timeout for a server's ready line; an engine's first start has to create the built-in image.
+/// How long to wait for a server to log that it is ready; an engine's first start has to create the built-in image.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Shutdown timeout; containers stop in parallel and may take ten seconds each.
@@ -81,7 +81,7 @@ pub(super) fn isolate_env_and_process_group(command: &mut Command) {
 #[derive(Debug)]
 struct Server {
     process: Child,
-    /// Closed when this process exits, however that happens.
+    /// Pipe to the server's stdin. It closes even if the demo is killed, which makes the server exit.
     stdin: Option<ChildStdin>,
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct DemoEnvironment {
 }
 
 impl DemoEnvironment {
-    /// Starts the janitor process, which creates the demo directory.
+    /// Starts the cleanup process (janitor), which also creates the demo directory.
     pub(super) fn create(ttl: u64) -> anyhow::Result<Self> {
         let id = std::process::id();
         let directory = std::env::temp_dir().join(format!("berth-demo-{id}"));
@@ -202,8 +202,8 @@ impl DemoEnvironment {
         ready.map(drop)
     }
 
-    /// Spawns a server that blocks until the janitor has its PID. A server unknown to the janitor could
-    /// recreate its directory after cleanup.
+    /// Spawns a server, but holds it back until its PID has been sent to the cleanup process (janitor).
+    /// Otherwise the server could outlive the cleanup and recreate its directory.
     fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<Server> {
         let log = File::options().create(true).append(true).open(self.log_path(name))?;
         let mut waiting = Command::new("/bin/sh");
@@ -265,7 +265,7 @@ impl DemoEnvironment {
         Ok(())
     }
 
-    /// Writes a line to the janitor's stdin, its only input.
+    /// Writes a line to the stdin of the cleanup process (janitor).
     fn send_to_janitor(&mut self, line: &str) -> anyhow::Result<()> {
         // A line is far smaller than the pipe buffer, so this never blocks.
         let pipe = self.janitor.stdin.as_mut().context("the janitor is gone")?;
@@ -331,8 +331,8 @@ fn parse_ready_line_field(line: &str, field: &str) -> Option<String> {
     Some(value.to_owned())
 }
 
-/// A subnet that no route of this host overlaps. `routes` is the text of `/proc/net/route`; `seed` spreads demos that
-/// run at the same time.
+/// Finds a subnet that overlaps no route in `routes` (the text of `/proc/net/route`). `seed` varies the first
+/// candidate so that concurrent demos pick different subnets.
 fn find_free_subnet(routes: &str, seed: u32) -> Option<String> {
     const CANDIDATE_SUBNETS: u32 = 4096;
     const FIRST_SUBNET_ADDRESS: u32 = 0x0ac0_0000; // 10.192.0.0
@@ -374,13 +374,13 @@ mod tests {
             Some("10.192.0.0/24")
         );
         assert_eq!(find_free_subnet("", 258).as_deref(), Some("10.193.2.0/24"));
-        // 10.192.0.0/16 is taken: the next one after it is free.
+        // With a route for 10.192.0.0/16, the first subnet after that range is chosen.
         let taken = "br0\t0000C00A\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n";
         assert_eq!(
             find_free_subnet(&format!("{header}{taken}"), 5).as_deref(),
             Some("10.193.0.0/24")
         );
-        // 10.0.0.0/8 is taken.
+        // A route for 10.0.0.0/8 covers every candidate, so no subnet is free.
         let all = "br0\t0000000A\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0\n";
         assert_eq!(find_free_subnet(&format!("{header}{all}"), 5), None);
     }

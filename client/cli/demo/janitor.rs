@@ -57,7 +57,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
         .mode(0o700)
         .create(&names.directory)
         .with_context(|| names.directory.display().to_string())?;
-    // The write fails if the demo has already exited.
+    // Ignore errors: writing the ready line fails only if the demo has already exited.
     let _ = std::io::stdout().write_all(READY);
     let mut input = String::new();
     std::io::stdin().lock().read_to_string(&mut input)?;
@@ -86,7 +86,7 @@ fn wait_or_kill(pid: i32) {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while Path::new(&format!("/proc/{pid}")).exists() && !is_zombie(pid) {
         if Instant::now() > deadline {
-            // The process may have just exited.
+            // Ignore `kill` errors: the process may have just exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             return;
         }

@@ -214,7 +214,7 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
     }
 }
 
-/// Waits until the key is gone.
+/// Waits until the demo container's registration key is gone from the store.
 async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, limit: Duration) -> anyhow::Result<()> {
     let started_at = Instant::now();
     loop {

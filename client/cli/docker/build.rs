@@ -84,7 +84,7 @@ pub(crate) async fn build_image(
     args: &BuildArgs,
     inputs: InlineInputs,
 ) -> Result<String, Failure> {
-    // The user-facing name of a Dockerfile that is sent under an internal name.
+    // The Dockerfile name to show in errors, since an external Dockerfile is sent to the engine as `.dockerfile.berth`.
     let display_name = match &args.file {
         _ if inputs.dockerfile.is_some() => "dockerfile_inline".to_owned(),
         Some(file) if file.as_os_str() == "-" => "standard input".to_owned(),
@@ -229,7 +229,7 @@ async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource,
     let registries = Registries::new(RegistryOptions::default());
     let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
-    // Reading blocks on the network.
+    // Use a blocking thread, because reading the download waits on the network.
     tokio::task::spawn_blocking(move || from_reader(reader, &args)).await?
 }
 

@@ -71,7 +71,7 @@ impl DockerConfig {
         Ok(Some(credentials).filter(|credentials| !credentials.is_empty()))
     }
 
-    /// All readable credentials, by registry.
+    /// All stored registry credentials that can be read, keyed by registry.
     fn all_credentials(&self) -> BTreeMap<String, Credentials> {
         let names = ["auths", "credHelpers"]
             .iter()
@@ -192,7 +192,7 @@ pub(crate) fn credentials_for(registry: &str) -> Option<Credentials> {
     ok_or_warn(DockerConfig::read().and_then(|config| config.credentials(registry)))?
 }
 
-/// All readable credentials, by registry.
+/// All stored registry credentials that can be read, keyed by registry.
 pub(crate) fn all_credentials() -> BTreeMap<String, Credentials> {
     let config = ok_or_warn(DockerConfig::read());
     config.map(|config| config.all_credentials()).unwrap_or_default()

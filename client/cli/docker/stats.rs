@@ -81,7 +81,7 @@ async fn sample(client: &EngineClient, names: &[String]) -> Result<Vec<Container
     Ok(all)
 }
 
-/// Memory usage excludes inactive page cache, as in docker.
+/// Formats one container's row of the stats table. Memory usage excludes inactive page cache, as in docker.
 fn format_stats_row(stats: &ContainerStats) -> [String; 9] {
     let memory = &stats.memory_stats;
     let inactive = memory

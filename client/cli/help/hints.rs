@@ -62,8 +62,8 @@ fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
     }
 }
 
-/// Hints for flags on the wrong side of the subcommand, and for other tools' flags. clap knows only the flags
-/// before a subcommand.
+/// Returns a hint for an unknown flag that belongs on the other side of the subcommand, or to another tool.
+/// clap's own tip covers only flags placed before the subcommand.
 fn misplaced_flag_hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument {
         return None;

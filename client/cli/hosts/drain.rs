@@ -13,7 +13,7 @@ use crate::docker::output;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{confirm, eprint_line, print, print_line};
 
-/// Poll interval for the progress of container moves.
+/// Poll interval while waiting for containers to move to other hosts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of polls while waiting for a drained host to report no running containers.
 const MAX_EMPTY_HOST_POLLS: usize = 30;
@@ -39,7 +39,8 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     }
     let followed = follow_drain(&engine, &name, before).await?;
     let mut rows = engine.placements(None).await?;
-    // The host's own list of running containers is stale right after an aborted move.
+    // Detect failed moves from the placement records: right after an aborted move, the host's own list of
+    // running containers is stale.
     let has_failed = |row: &PlacementRow| {
         if row.host == name {
             row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
@@ -65,7 +66,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
 async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementRow>) -> Result<Vec<String>, Failure> {
     let mut pending: BTreeMap<String, Progress> = BTreeMap::new();
     let mut done = Vec::new();
-    // An earlier command may already have started a move.
+    // Also track containers that an earlier command already started moving off this host.
     let origin = format!("moved from {name},");
     let is_leaving = |row: &PlacementRow| {
         row.host == name || !row.is_settled && row.reasons.first().is_some_and(|reason| reason.starts_with(&origin))
@@ -108,7 +109,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                         volumes_left_behind_note(row)
                     ))?;
                 }
-                // The caller reports this failure.
+                // The container's move failed and is being retried; stop tracking it, and let the caller report it.
                 None if row.waits.contains(" tries again: ") => {}
                 None => {
                     progress.report(row);
@@ -141,7 +142,8 @@ async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outco
     for _ in 0..MAX_EMPTY_HOST_POLLS {
         let drained = find_host(engine, name).await?;
         running = drained.running;
-        // Failed-over containers are no longer counted, but a partitioned host still runs them.
+        // An unreachable host's container count is unreliable: it excludes containers rescheduled elsewhere,
+        // which a partitioned host may still be running.
         if drained.silent.is_some() {
             eprint_line(&format!(
                 "{name} is drained, but it is silent and may still run containers. It removes those that have moved when it is back"
@@ -173,7 +175,7 @@ async fn find_host(engine: &EngineClient, reference: &str) -> Result<HostRow, Fa
         .ok_or_else(|| Failure::usage(format!("{reference} has left the cluster")))
 }
 
-/// The last wait reason printed for a moving container.
+/// The last status printed for a container that is moving to another host, kept to avoid repeating it.
 #[derive(Debug, Default)]
 struct Progress(String);
 
@@ -205,7 +207,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
         return Ok(0);
     }
     for one in &moves {
-        // A container may be renamed while its move is queued.
+        // Track containers by ID, because one may be renamed while it waits to be moved.
         let members = rows.iter().filter(|row| one.names.contains(&row.name));
         let ids: Vec<&String> = members.map(|row| &row.id).chain([&one.id]).collect();
         if !execute_move(&engine, one, &ids).await? {
@@ -215,7 +217,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
     Ok(0)
 }
 
-/// Requests a move and waits for it to finish. Returns false if it failed.
+/// Asks the scheduler to move containers to another host and waits for the result. Returns false if the move failed.
 async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String]) -> Result<bool, Failure> {
     engine.order_move(planned).await?;
     let (names, mut progress) = (planned.names.join(", "), Progress::default());

@@ -115,7 +115,7 @@ impl Machines {
                 }
             }
             MachineCommand::Upgrade(names) => {
-                // Stop at the first failure, so that the store keeps its quorum.
+                // Stop upgrading at the first failure, so that the store does not lose more members and its quorum.
                 for name in &names.names {
                     upgrade(self.find_manageable(name)?)
                         .with_context(|| format!("{name} was not upgraded, nor any machine after it"))?;
@@ -168,7 +168,7 @@ impl Machines {
         let mut removed = self.find_manageable(name).map(drop);
         if removed.is_ok() && is_in_cluster().await? {
             removed = match &machine.driver {
-                // The host's containers fail over to other hosts.
+                // Force-remove the host; its containers are rescheduled to other hosts.
                 MachineDriver::Local { .. } | MachineDriver::Qemu { .. } => {
                     Ok(self.engine.remove_host(&machine.host, true).await?)
                 }

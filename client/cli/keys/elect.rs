@@ -1,5 +1,5 @@
-//! `berth elect`: leader election. Uses the server's leader module if available, otherwise a key with a TTL
-//! that holds the leader's name.
+//! `berth elect`: leader election. Uses the server's `/mod/v2/leader` API if available, otherwise a key with
+//! a TTL that holds the leader's name.
 
 mod key_based;
 mod module_based;
@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
         has_module = async { has_module(client, &path, &mut StoreBackoff::with_logger(report)).await } => has_module,
         received = signals.next() => return Ok(received.map(|_| 0)?),
     };
-    // The first value under this key is the leader's name.
+    // The key or queue directory to watch for leader changes; its first value is the leader's name.
     let observed = if has_module {
         module_based::queue_directory(&args.key)
     } else {
@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
             received = signals.next() => Ok(received.map(|_| 0)?),
         };
     };
-    // The candidate already reports store outages.
+    // Silence the leader watcher, because the campaign loop already reports store outages.
     leaders.follower = leaders.follower.silent();
     let (name, ttl) = (name.as_str(), args.ttl);
     if has_module {
@@ -94,11 +94,11 @@ async fn run_candidate(
     };
     let stepped_down = tokio::select! {
         stepped_down = timeout(Duration::from_secs(ttl), candidate.step_down()) => stepped_down,
-        // A second signal skips the wait.
+        // A second signal exits without waiting for the resignation to complete.
         _ = signals.next() => return ended,
     };
     let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not respond".to_owned()));
-    // If the store rejected the candidate, that error is reported instead.
+    // Report a failed resignation only if the campaign itself did not end with an error.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
         report(&format!("{name} stays in the election until its TTL expires: {reason}"));
     }
@@ -132,8 +132,8 @@ struct LeaderPrinter {
 }
 
 impl LeaderPrinter {
-    /// Prints each new leader. A candidate prints its own name only once it has won, because a lagging member
-    /// may still report its previous term.
+    /// Prints each new leader. This candidate's own name is printed only after it wins, because a lagging
+    /// store member may still show it as leader from an earlier election.
     async fn observe(&mut self, own: Option<&str>) -> Result<Infallible, Failure> {
         loop {
             let change = self.follower.next().await;

@@ -25,11 +25,11 @@ pub(crate) use session::{CliStyle, ConnectionConfig, KeyFormat, Session};
 /// The kind of directory write: `mkdir`, `setdir` or `updatedir`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirRequest {
-    /// The directory must not exist.
+    /// `mkdir`: fails if the directory exists.
     Create,
-    /// The directory, or a key with its name, may already exist.
+    /// `setdir`: succeeds even if the directory, or a key with its name, exists.
     Set,
-    /// The directory must exist.
+    /// `updatedir`: fails unless the directory exists.
     Update,
 }
 
@@ -55,7 +55,8 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Outcome {
         call = call.form("value", value);
     }
     let response = session.send(&call).await?;
-    // There is no value to print for a directory, and none was given for a refreshed key.
+    // In the simple format, print nothing if the response has no value, as after creating a directory or
+    // refreshing a TTL.
     if response.event.node.value.is_some() || !session.is_simple() {
         session.show(&response)?;
     }

@@ -1,5 +1,5 @@
-//! `berth lock`: holds a distributed lock while a command runs. Uses the server's lock module if available,
-//! otherwise a queue of in-order keys with a TTL.
+//! `berth lock`: holds a distributed lock while a command runs. Uses the server's `/mod/v2/lock` API if
+//! available, otherwise a queue of in-order keys with a TTL.
 
 mod key_based;
 mod module_based;
@@ -81,7 +81,7 @@ async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockA
         lock = queue.acquire() => lock?,
         received = signals.next() => {
             let code = received?.exit_code();
-            // The lock may have been granted without the response having arrived.
+            // Release even though we were still waiting: the store may have granted the lock just before the signal.
             release(queue, signals, Duration::from_secs(args.ttl)).await;
             return Ok(code);
         }
@@ -132,7 +132,8 @@ async fn hold_lock(
             }
             received = signals.next() => child.forward_signal(received?),
             reason = &mut keep_alive, if loss.is_none() => {
-                // The command's supervisor already enforces lease expiry on its own.
+                // Notify the command's supervisor process only if the lock is gone from the store; it detects
+                // lease expiry itself.
                 if reason == LeaseLoss::Gone {
                     child.notify_lease_lost();
                 }
@@ -147,7 +148,7 @@ async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration)
     signals.discard_pending();
     let left = tokio::select! {
         left = tokio::time::timeout(limit, queue.release()) => left,
-        // A second signal skips the wait.
+        // A second signal exits without waiting for the lock to be released.
         _ = signals.next() => return,
     };
     if let Err(why) = left.unwrap_or_else(|_| Err("the store does not respond".to_owned())) {

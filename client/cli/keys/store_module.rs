@@ -17,7 +17,8 @@ use berth_discovery::follow::StoreBackoff;
 /// same queue entry.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// After a failure, retry on another member immediately, unless the previous failure was within this window.
+/// A failed lock request is retried on another member immediately; only a second failure within this window
+/// triggers a backoff.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(1);
 
 /// Status shown to the user while the store is unreachable.
@@ -61,8 +62,8 @@ pub(crate) async fn acquire(
             LockApiReply::Done(index) => {
                 retry.reset();
                 let lease = Lease::new(ttl, sent);
-                // The TTL started at an unknown time during the wait. After a long wait, repeat the request:
-                // it returns immediately and renews the lock.
+                // The server started the lock's TTL at an unknown time during the blocking request. If the
+                // request took long, repeat it: it then returns immediately and restarts the TTL.
                 if lease.is_fresh() {
                     return Ok((index, lease));
                 }
@@ -73,7 +74,8 @@ pub(crate) async fn acquire(
                 let last = last_failure.replace(now);
                 if last.is_some_and(|last| now < last + BACKOFF_WINDOW) {
                     retry.wait_with_reason(OUTAGE_STATUS, &reason).await;
-                    // Probe so that recovery is reported now; acquiring the lock may take much longer.
+                    // Send a quick GET so that the store's recovery is reported promptly; the lock request
+                    // itself may block much longer.
                     has_module(client, request, &mut retry).await;
                 }
             }
@@ -95,7 +97,8 @@ pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut Stor
         };
         match reply {
             LockApiReply::Unavailable(reason) => retry.wait_with_reason(OUTAGE_STATUS, &reason).await,
-            // A user without read permission may still be allowed to queue; if not, that request fails.
+            // A permission error still counts as the lock or leader API being present: a user who may not
+            // read may still be allowed to acquire.
             LockApiReply::Done(_) | LockApiReply::Gone | LockApiReply::Rejected(_) => {
                 retry.reset();
                 return true;

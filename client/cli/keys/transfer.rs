@@ -301,7 +301,7 @@ struct Import<'a> {
     skip_existing: bool,
     bar: ProgressBar,
     writes: JoinSet<Vec<(u64, String, LineResult)>>,
-    /// Lines not yet sent.
+    /// Imported keys collected for the next transaction.
     batch: Batch,
     singles_left: usize,
     /// Keys in `writes` or `batch`, tracked so that writes to the same key stay in order.

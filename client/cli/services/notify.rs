@@ -28,13 +28,13 @@ const DEBOUNCE: Debounce = Debounce {
     max_delay: Duration::from_secs(3),
 };
 
-/// Maximum number of notices per payload. Further ones are only counted.
+/// Maximum number of events listed in one notification; for any more, only a count is sent.
 const MAX_NOTICES: usize = 100;
 
 /// Maximum number of payloads queued for an unresponsive receiver. Later events accumulate in the next payload.
 const MAX_QUEUED_BATCHES: usize = 16;
 
-/// Time allowed at shutdown to deliver pending notices. A second signal skips the wait.
+/// Time allowed at shutdown to deliver pending notifications. A second signal exits immediately.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Interval between quorum reads that probe the store.
@@ -197,7 +197,7 @@ impl NoticeEvent {
 /// Detects quorum loss with periodic quorum reads.
 struct QuorumMonitor {
     store: EtcdClient,
-    /// The key to read; it need not exist.
+    /// The key read to probe for quorum; it need not exist.
     key: String,
     last_success: Instant,
     is_reported: bool,

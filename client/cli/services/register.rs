@@ -1,5 +1,5 @@
-//! `berth register`: makes non-container processes discoverable like containers. This module feeds their
-//! health to the announcer, which maintains their keys.
+//! `berth register`: makes non-container processes discoverable like containers. This module reports their
+//! health to the announcer, the task that writes and renews their keys in the store.
 
 mod file;
 mod health;
@@ -69,7 +69,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
                 let received = received?;
                 let is_terminating = matches!(received.signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
                 if let Some(keys) = keys.take_if(|_| is_terminating) {
-                    // A second signal skips the wait.
+                    // A second signal stops waiting for deregistration.
                     tokio::select! {
                         () = keys.deregister() => {}
                         _ = signals.next() => {}
@@ -78,7 +78,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
                 child.forward_signal(received);
             }
             failure = watch_health_and_file(&mut registry, args.file.as_deref()), if keys.is_some() => {
-                // The command keeps running with its current registration.
+                // Only report the error: the wrapped command keeps running and stays registered.
                 if let Err(Failure { error: Some(error), .. }) = failure {
                     report(&format!("{error:#}"));
                 }
@@ -132,7 +132,7 @@ async fn wait_for_file_change(file: &Path, last_stamp: FileStamp) {
     }
 }
 
-/// Handle to the running announcer task.
+/// Handle to the announcer, the task that keeps the services registered in the store.
 struct AnnouncerHandle {
     announcer: JoinHandle<()>,
     stop: oneshot::Sender<KeysAtShutdown>,
@@ -144,7 +144,7 @@ impl AnnouncerHandle {
         args: &RegisterArgs,
         registrations: watch::Receiver<berth_wire::registration::Registrations>,
     ) -> Self {
-        // The key list is not persisted: keys left by a killed process expire with its lease.
+        // Track the registered keys only in memory: if this process is killed, they expire by TTL.
         let registered = RegisteredKeys::in_memory();
         let store = session.client().clone();
         let announcer =
@@ -156,10 +156,10 @@ impl AnnouncerHandle {
         }
     }
 
-    /// Stops the announcer and deletes its keys.
+    /// Stops the registration task and deletes the services' keys from the store.
     async fn deregister(self) {
         let Self { announcer, stop } = self;
-        // Sending fails only if the announcer has exited, in which case it holds no keys.
+        // Sending fails only if the registration task has already exited, leaving no keys to delete.
         let _ = stop.send(KeysAtShutdown::Delete);
         if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
             report("the store does not respond, the keys are left to expire");

@@ -255,7 +255,7 @@ impl JobState {
 fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
     let Job { file, scope, .. } = job;
     let text = config_file::read(file)?;
-    // An empty template is being saved or was lost. Keep the previous output.
+    // An empty template file is probably half-saved or damaged, so fail and keep the previous output.
     if text.trim().is_empty() {
         return Err(format!("{}: it is empty", file.display()));
     }

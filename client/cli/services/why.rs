@@ -52,13 +52,14 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
         quorum: true,
         ..GetOptions::default()
     };
-    // Whether the key exists does not matter.
+    // The read only tests for quorum, so the key need not exist.
     let key = format!("{prefix}/{CHANGES}/-");
     let read = tokio::time::timeout(QUORUM_TIMEOUT, store.get(&key, quorum)).await;
     matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
 
-/// Collects evidence from the store, and from the engine if one is reachable.
+/// Collects the registrations and container state needed to explain a name, from the store and, if reachable,
+/// the engine.
 async fn collect_evidence(
     global: &GlobalFlags,
     store: &EtcdClient,
@@ -106,8 +107,8 @@ async fn collect_evidence(
     })
 }
 
-/// Whether each instance's bridge address reaches it from this host, keyed by ID and address. Queries the
-/// kernel once per network.
+/// For each instance's container IP address, whether connecting to it from this host would reach that
+/// instance. Keyed by instance ID and address; queries the kernel once per network.
 fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
     let mut networks: BTreeMap<&str, Vec<(&str, &str, Ipv4Addr)>> = BTreeMap::new();
     for instance in instances {

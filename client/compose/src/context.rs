@@ -1,4 +1,4 @@
-//! The context in which services are parsed.
+//! Project-wide data needed while parsing each Compose service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -28,6 +28,6 @@ pub struct Volume {
 pub(crate) enum ConfigOrSecretSource {
     File(String),
     Text(String),
-    /// The content is unavailable, for the given reason.
+    /// The config's or secret's content is unavailable; the string says why.
     Missing(String),
 }

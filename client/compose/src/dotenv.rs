@@ -227,7 +227,7 @@ mod tests {
         pairs.collect::<Vec<_>>().join("|")
     }
 
-    /// Docker's parser gives the same result for each case.
+    /// The expected values match those of Docker Compose's `.env` parser.
     #[test]
     fn parses_all_line_syntaxes() {
         for (text, expected) in [

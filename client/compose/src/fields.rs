@@ -102,7 +102,7 @@ impl<'a> Fields<'a> {
         fields.map.into_iter().map(each).collect()
     }
 
-    /// Takes a string. An empty one, for example from an unset variable, gives `None`.
+    /// Removes `key` and returns its string value. An empty string, for example from an unset variable, gives `None`.
     pub(crate) fn take_string(&mut self, key: &str) -> Result<Option<String>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
@@ -154,13 +154,13 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Takes a size in bytes, or -1 for unlimited.
+    /// Removes `key` and parses its value as a size in bytes, or -1 for unlimited.
     pub(crate) fn take_byte_size(&mut self, key: &str) -> Result<Option<i64>> {
         let parse = |text: &str| if text == "-1" { Ok(-1) } else { size::bytes(text) };
         self.take_parsed(key, parse)
     }
 
-    /// Takes a duration, in nanoseconds. A bare number means seconds.
+    /// Removes `key` and parses its value as a duration, returned in nanoseconds. A bare number means seconds.
     pub(crate) fn take_duration_nanos(&mut self, key: &str) -> Result<Option<i64>> {
         self.take_parsed(key, |text| {
             let seconds = text.parse::<i64>().ok().filter(|seconds| *seconds >= 0);
@@ -209,7 +209,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Takes a list of arbitrary nodes.
+    /// Removes `key` and returns its value as a list of YAML nodes.
     pub(crate) fn take_list(&mut self, key: &str) -> Result<Vec<Node>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());

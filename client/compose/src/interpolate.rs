@@ -67,7 +67,7 @@ pub(crate) fn interpolate_tree(
         Value::Null => Ok(()),
         Value::Text { text, plain } => {
             if text.contains('$') {
-                // The result is always a string, even if it looks like a number.
+                // An interpolated value is always a string, even if it looks like a number.
                 *plain = false;
                 *text = substitute(text, variables, &|name| {
                     let message = format!("the variable {name} is not set: defaulting to an empty string");

@@ -125,7 +125,7 @@ impl Mounts {
                 "z" | "Z" => label = Some(option),
                 "nocopy" => no_copy = true,
                 option if PROPAGATIONS.contains(&option) => option.clone_into(&mut propagation),
-                // Other options only apply to Docker Desktop's VMs.
+                // Ignore the remaining mount options, which only apply to Docker Desktop's VMs.
                 _ => {}
             }
         }

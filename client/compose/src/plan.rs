@@ -29,7 +29,7 @@ pub struct Plan {
 /// One Engine API call in a plan.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// The resource it affects, such as `Container shop-web-1`.
+    /// The resource that this step affects, as shown in progress output, such as `Container shop-web-1`.
     pub subject: String,
     /// The API call to make.
     pub call: Call,

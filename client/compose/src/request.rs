@@ -14,7 +14,8 @@ const BRIDGE: &str = "bridge";
 pub(crate) type ContainerNameLookup<'a> = &'a dyn Fn(&str) -> Vec<String>;
 
 impl Project {
-    /// The name of a container.
+    /// The name of a service's container: its `container_name`, or one built from the project, service and
+    /// replica number.
     #[must_use]
     pub fn container_name(&self, service: &Service, number: u32) -> String {
         let own = service.container_name.clone();

@@ -7,7 +7,7 @@ use crate::error::{ComposeError, SourceLocation};
 /// How a value combines with the same key in earlier files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum MergeMode {
-    /// Merge both values, by the key's rules.
+    /// Merge with the value from earlier files, using Compose's merge rules for that key.
     #[default]
     Merge,
     /// `!override`: replace the earlier value.
@@ -16,7 +16,7 @@ pub(crate) enum MergeMode {
     Reset,
 }
 
-/// A YAML value with its source location. A mapping value has its key's line.
+/// A YAML value with its source location. For a value in a mapping, the location is the line of its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) location: SourceLocation,

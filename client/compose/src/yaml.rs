@@ -42,13 +42,13 @@ struct AnchoredNode {
 struct OpenCollection {
     node: Node,
     anchor: Option<String>,
-    /// The total node count when this collection started.
+    /// The number of YAML nodes parsed before this list or mapping started.
     before: usize,
-    /// The maximum depth of its children so far.
+    /// The greatest nesting depth among this collection's children so far.
     depth: usize,
-    /// The key whose value comes next.
+    /// In a mapping, the key just parsed, which is still waiting for its value.
     key: Option<Node>,
-    /// The values of its merge keys (`<<`).
+    /// The values of this mapping's YAML merge keys (`<<`).
     merged: Vec<Node>,
 }
 

@@ -236,7 +236,7 @@ fn down_removes_all_selected_resources() {
     let shop = project(SHOP);
     let mut engine = FakeEngine::with_images(&shop);
     engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
-    // No Compose files are needed: the order comes from labels.
+    // Stopping needs no Compose files: the dependency order comes from container labels.
     let stop = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Stop);
     assert_eq!(format_steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
     let start = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Start);

@@ -70,7 +70,7 @@ use transactions::ChangeLogCache;
 use v3::V3Writer;
 use warnings::SettingsWarnings;
 
-/// Number of refreshes per TTL. Two may fail before a key expires.
+/// How often registration keys are refreshed within one TTL. Two refreshes may fail before a key expires.
 const REFRESHES_PER_TTL: u32 = 3;
 
 /// Initial retry delay; it doubles up to [`MAX_BACKOFF`].
@@ -82,8 +82,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Maximum request timeout, so that a hung member cannot make all keys expire.
 pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Minimum request timeout. Between the limits the timeout equals the refresh interval, so a timed-out
-/// refresh does not delay the next.
+/// Minimum timeout for a store request. The timeout is normally the key refresh interval, so that a timed-out
+/// refresh does not delay the next one.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the final key update may delay engine shutdown. Remaining keys expire by TTL.
@@ -132,7 +132,7 @@ pub struct Announcer {
     hostname: String,
     /// The external URL of the engine's API; empty if it is not exposed.
     engine: String,
-    /// Identifies the network that holds the engine's bridges; empty without an engine.
+    /// ID of the network namespace that contains the engine's bridges; empty if this process runs no container engine.
     network: String,
     layouts: Vec<RegistryLayout>,
     registered: RegisteredKeys,
@@ -144,19 +144,20 @@ pub struct Announcer {
     /// A watch on the services directory, to see other writers' changes.
     events: Option<ResumableWatch>,
     lists: ChangeLogCache,
-    /// Cursor of the round-robin directory resync, and whether its next batch is due.
+    /// Directories are re-listed from the store in batches, round-robin: the last directory listed, and
+    /// whether the next batch is due.
     resync_cursor: String,
     is_resync_due: bool,
     /// The state file still lists writes as unconfirmed that the store has since acknowledged.
     is_unsaved: bool,
-    /// Directories that may be empty by now.
+    /// Store directories that lost a key and should be deleted if they are now empty.
     emptied: BTreeSet<String>,
     /// Keys that the store rejected, so that each is logged only once.
     refused: BTreeSet<String>,
     warnings: SettingsWarnings,
     /// Notified after each sync. Stopping a container waits for this.
     confirmation: Option<Box<dyn SyncObserver>>,
-    /// `None` outside a cluster.
+    /// Prevents registering containers that have moved to another host; `None` outside a cluster.
     fencing: Option<Fencing>,
 }
 
@@ -237,8 +238,8 @@ impl Announcer {
         self
     }
 
-    /// Syncs the keys with `running` until `stop` says to delete or keep them. If its sender is dropped, the
-    /// keys are deleted.
+    /// Keeps the registration keys in sync with the `running` containers until `stop` says whether to delete
+    /// or keep the keys. Dropping the sender of `stop` deletes them.
     pub async fn run(
         mut self,
         mut running: watch::Receiver<Registrations>,
@@ -408,7 +409,8 @@ impl Announcer {
 
     /// Diffs desired against known keys once and applies the writes. Returns true if there was nothing to write.
     async fn apply_diff(&mut self, desired: &DesiredKeys) -> Result<bool, StoreUnavailable> {
-        // Only a failure leaves a key unconfirmed, and the diff after a failure covers all keys.
+        // Only a full diff needs to re-read keys with unacknowledged writes: such keys result from a failure,
+        // and a failure always triggers a full diff.
         let mut unsure = match desired.scope {
             None => self.known.unconfirmed_directories(),
             Some(_) => BTreeSet::new(),

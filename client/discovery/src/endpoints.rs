@@ -14,14 +14,15 @@ pub const INSTANCES_DIR: &str = "_instances";
 /// Maximum length of a string read from an instance document, in characters. Engines never write longer ones.
 const MAX_TEXT_CHARS: usize = 16 << 10;
 
-/// One usable port of a service instance. The sort order is unaffected when an instance takes over another's key.
+/// One usable port of a service instance. Endpoints sort by their fields, not by store key, so the order is
+/// stable when an instance moves to the service's primary key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceEndpoint {
     /// The port the instance listens on.
     pub port: u16,
-    /// `tcp` or `udp`.
+    /// The transport protocol: `tcp` or `udp`.
     pub protocol: String,
-    /// `host:port`
+    /// The address to connect to, as `host:port`.
     pub address: String,
     /// The instance's short ID; empty if unknown.
     pub id: String,
@@ -53,7 +54,7 @@ pub struct Instance {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct InstancePort {
-    /// `ip:port`; empty until an address is assigned.
+    /// The port's address as `ip:port`; empty until an address is assigned.
     pub address: String,
     /// The address is on a bridge network of the instance's host.
     pub bridge: bool,
@@ -147,8 +148,9 @@ impl<'a> EndpointOwners<'a> {
         self.by_id.get(endpoint.id.as_str()).copied()
     }
 
-    /// Fills in missing instance IDs. Instances on different hosts can share an address, so this picks one
-    /// that has the address and no ID-suffixed key of its own.
+    /// Fills in the instance ID of endpoints whose key has no `.ID` suffix, by matching the address. If
+    /// instances on different hosts share the address, picks one that is not already listed under an `.ID`
+    /// key.
     pub fn fill_ids(&self, endpoints: &mut [ServiceEndpoint]) {
         let with_id = endpoints.iter().filter(|endpoint| !endpoint.id.is_empty());
         let with_id: BTreeSet<ServiceEndpoint> = with_id.cloned().collect();
@@ -172,8 +174,9 @@ impl<'a> EndpointOwners<'a> {
         instance.is_some_and(|instance| instance.reachability(&endpoint.address) == Reachability::Shadowed)
     }
 
-    /// Whether more instance documents are needed to detect shadowed addresses. Documents are stored by
-    /// service name, so none exist under a container's name.
+    /// Whether more instance documents must be read to tell if an endpoint is another host's bridge address
+    /// that collides with a local subnet. Documents are stored by service name, so a lookup by container name
+    /// finds none.
     pub fn needs_more_documents(&self, endpoints: &[ServiceEndpoint]) -> bool {
         let mut unknown = endpoints.iter().filter(|endpoint| self.owner_of(endpoint).is_none());
         unknown.any(|endpoint| {
@@ -284,7 +287,7 @@ mod tests {
         let endpoints = &endpoints_by_service("/s", entries, &owners)["web"];
         let ids: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.id.as_str()).collect();
         assert_eq!(ids, ["aa", "bb"]);
-        // The address does not exist on this host.
+        // No endpoint collides with a local address, because this host does not have their address.
         assert!(!endpoints.iter().any(|endpoint| owners.is_shadowed(endpoint)));
         let far = r#"{"id":"aa","ports":[{"address":"127.0.0.1:80","bridge":true}],"network":"far:1"}"#;
         let far = [Instance::new(far)];

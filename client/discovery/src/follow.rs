@@ -52,7 +52,7 @@ pub struct Debounce {
 /// their requests.
 #[must_use]
 pub fn until_multiple_of(period: Duration) -> Duration {
-    // A clock before 1970 is harmless here.
+    // Treat a system clock before 1970 as zero; it only affects the alignment of the delay.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let into = u64::try_from(now.as_millis() % period.as_millis().max(1)).unwrap_or(0);
     period - Duration::from_millis(into)
@@ -171,7 +171,7 @@ impl Follower {
                 () = watches.wait_for_change() => true,
                 () = sleep(RELIST_INTERVAL) => false,
             };
-            // Set before the next await so that cancellation does not lose the change.
+            // Set `needs_relist` before the next await, so that the change is not lost if this future is cancelled.
             self.needs_relist = true;
             if has_changed {
                 watches.wait_until_quiet(self.debounce).await;

@@ -1,5 +1,5 @@
-//! Service discovery: registers containers in the store, and reads and watches the registrations. DNS and
-//! ambassadors route clients to them.
+//! Service discovery: registers containers in the store, and reads and watches the registrations. The DNS
+//! server and ambassadors (local proxies for a service) use them to route clients to containers.
 #![forbid(unsafe_code)]
 
 pub mod ambassador;

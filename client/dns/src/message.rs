@@ -21,7 +21,7 @@ const MAX_MESSAGE_BYTES: usize = 65_535;
 pub fn empty_response(question: &Message, code: ResponseCode) -> Message {
     let mut message = Message::response(question.metadata.id, question.metadata.op_code);
     message.metadata.recursion_desired = question.metadata.recursion_desired;
-    // Names outside our zones are forwarded upstream.
+    // Set the RA (recursion available) flag, because names outside our zones are forwarded upstream.
     message.metadata.recursion_available = true;
     message.metadata.response_code = code;
     message.add_queries(question.queries.iter().cloned());

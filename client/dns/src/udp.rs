@@ -29,9 +29,9 @@ pub fn send_cmsg_buffer() -> Vec<u8> {
 /// The local address a datagram was sent to, used as the source address of the response.
 #[derive(Debug, Clone, Copy)]
 pub enum PacketInfo {
-    /// For an IPv4 socket.
+    /// `IP_PKTINFO` data, for an IPv4 socket.
     V4(libc::in_pktinfo),
-    /// For an IPv6 socket, including IPv4-mapped addresses.
+    /// `IPV6_PKTINFO` data, for an IPv6 socket. Also used for IPv4-mapped addresses.
     V6(libc::in6_pktinfo),
 }
 
@@ -115,10 +115,9 @@ pub struct UdpPeer {
     local_ip: Option<IpAddr>,
 }
 
-/// Socket receive buffer size in bytes. The kernel doubles it, charges 768 bytes per small datagram and drops
-/// the overflow, so about 20,000 can queue: 0.2 s at 100,000 per second. With a longer queue, clients would
-/// already have retried and late responses would only delay others. Memory is used only while datagrams are
-/// queued.
+/// Socket receive buffer size in bytes. The kernel doubles it, counts 768 bytes per small datagram and drops
+/// datagrams that do not fit, so about 20,000 can queue: 0.2 s at 100,000 per second. A longer queue would
+/// not help, since clients would already have retried. Memory is used only while datagrams are queued.
 const RECV_BUFFER_BYTES: usize = 8 << 20;
 
 /// Enlarges the receive buffer to absorb bursts and enables drop counting (`SO_RXQ_OVFL`).
@@ -151,7 +150,8 @@ impl DropCounter {
         reported.map_or(0, |total| self.update_total(total))
     }
 
-    /// The kernel's counter wraps around, and a slow thread may pass an outdated value.
+    /// Stores the kernel's total of dropped datagrams and returns the increase. Handles wraparound, and
+    /// ignores an outdated total from a slower thread.
     fn update_total(&self, total: u32) -> u64 {
         let is_newer = |before: u32| (1..=u32::MAX / 2).contains(&total.wrapping_sub(before));
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
@@ -169,7 +169,8 @@ pub struct UdpResponder {
 }
 
 impl UdpResponder {
-    /// Must be called before the first datagram is received.
+    /// Wraps a UDP socket and enables destination address reporting and drop counting. Must be called before
+    /// the first datagram is received.
     ///
     /// # Errors
     /// If the socket options cannot be set.

@@ -47,7 +47,7 @@ messages! {
     /// All roles, or the roles of one user.
     RolesResponse { 1 header: (one ResponseHeader), 2 roles: (many string), }
 
-    /// All users.
+    /// The response that lists all user names.
     AuthUserListResponse { 1 header: (one ResponseHeader), 2 users: (many string), }
 
     /// The permissions of a role.

@@ -7,7 +7,8 @@ macro_rules! messages {
     };
 }
 
-/// Consumes one field at a time, then generates the message.
+/// Recursive helper of `messages!`: parses one field per step, then generates the message struct and its JSON
+/// conversion.
 macro_rules! fields {
     ([$(#[$doc:meta])* $name:ident]
      [$({ $tag:tt $field:ident $json:tt [$($prost:tt)*] [$type:ty] [$names:expr] })*]) => {
@@ -99,7 +100,7 @@ macro_rules! enumerations {
             impl $name {
                 const NAMES: &[&str] = &[$($text),*];
 
-                /// The value with this number.
+                /// The enum variant with this protobuf number; `None` if the number is unknown.
                 pub fn of(number: i32) -> Option<$name> {
                     [$($name::$value),*].get(usize::try_from(number).ok()?).copied()
                 }

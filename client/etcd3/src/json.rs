@@ -90,7 +90,7 @@ macro_rules! numbers {
 
 numbers! { i64, "\"{}\""; u64, "\"{}\""; u32, "{}"; }
 
-/// An `i32` is always an enum value.
+/// In these messages an `i32` field always holds a protobuf enum, so JSON uses the variant's name.
 impl Json for i32 {
     fn read(value: &Value, names: &[&str]) -> Result<Self, String> {
         let by_name = || names.iter().position(|name| Some(*name) == value.as_str());
@@ -142,7 +142,7 @@ impl Json for String {
 impl Json for Bytes {
     fn read(value: &Value, _: &[&str]) -> Result<Self, String> {
         let text = value.as_str().ok_or("expected a string in base64")?;
-        // The `base64` command wraps its output lines.
+        // Ignore line breaks, which the `base64` command inserts into long output.
         let text = text.replace(['\r', '\n'], "");
         let bytes = STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text));
         Ok(bytes.map_err(|_| "illegal base64 data")?.into())

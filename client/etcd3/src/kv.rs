@@ -87,7 +87,8 @@ pub enum Operation<'a> {
 }
 
 impl RequestOp {
-    /// The operation. If several `oneof` fields are set, the first wins.
+    /// Returns the range, put, delete or nested transaction that this request holds. If several `oneof`
+    /// fields are set, the first wins.
     pub fn operation(&self) -> Option<Operation<'_>> {
         let range = self.request_range.as_deref().map(Operation::Range);
         range

@@ -21,6 +21,6 @@ messages! {
         5 keys: (many bytes),
     }
 
-    /// All leases.
+    /// The response that lists the IDs of all leases.
     LeaseLeasesResponse { 1 header: (one ResponseHeader), 2 leases: (many LeaseId), }
 }

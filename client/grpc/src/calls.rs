@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 
 use crate::errors::{Any, RpcStatus};
 
-/// Maximum accepted message size in bytes. A Dockerfile can be 4 MiB; file chunks are much smaller.
+/// Maximum accepted gRPC message size in bytes. Image builds send Dockerfiles of up to 4 MiB; their file
+/// chunks are much smaller.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// Size of the gRPC message prefix: compression flag and length.
@@ -157,7 +158,7 @@ pub fn append(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(PREFIX_LEN + length);
     out.extend_from_slice(&prefix(length));
-    // Cannot fail, since a `Vec` grows as needed.
+    // Encoding cannot fail, since a `Vec` grows as needed.
     let _ = message.encode(out);
 }
 
@@ -254,7 +255,7 @@ where
         };
         let frame = frame.map_err(|error| Status::new(Code::Unavailable, error.to_string()))?;
         match frame.into_data() {
-            // Avoids a copy if the bytes are uniquely owned.
+            // Use the received bytes as the read buffer, which avoids a copy if they are uniquely owned.
             Ok(data) if self.buffer.is_empty() => self.buffer = data.into(),
             Ok(data) => self.buffer.extend_from_slice(&data),
             Err(frame) => self.trailers = frame.into_trailers().ok(),

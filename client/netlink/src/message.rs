@@ -42,7 +42,8 @@ impl Message {
     /// Appends an attribute.
     pub fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
         let start = self.start_attribute(kind);
-        // The kernel checks the exact length: the padding that `put` adds is not part of it.
+        // Record the attribute's length without the alignment padding that `put` adds, because the kernel
+        // checks the exact length.
         self.set_attribute_length(start, start + ATTRIBUTE_HEADER_LEN + payload.len());
         self.put(payload);
         self

@@ -15,10 +15,11 @@ use rustix::net::{
 
 use crate::message::{HEADER_LEN, Message, messages, read_u32};
 
-/// The kernel responds synchronously, so this timeout only stops a bug from hanging a thread forever.
+/// Timeout for a netlink response. The kernel responds synchronously, so this only stops a bug from hanging a
+/// thread forever.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kernel sends dumps in chunks of at most 32 KiB.
+/// Size of the read buffer in bytes. The kernel sends netlink dumps in chunks of at most 32 KiB.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How long to retry a dump that concurrent changes interrupt. Under heavy container churn, most dumps of a
@@ -28,7 +29,7 @@ const DUMP_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying an interrupted dump.
 const DUMP_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Socket receive buffer size. The kernel charges about 1 KiB per response.
+/// Socket receive buffer size (`SO_RCVBUF`) in bytes. Each queued netlink response uses about 1 KiB of it.
 const SOCKET_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// Largest message that is safe with the default send buffer, allowing for kernel overhead.
@@ -43,9 +44,9 @@ const NLM_F_DUMP_INTR: u16 = 0x10;
 /// The netlink protocol family.
 #[derive(Debug, Clone, Copy)]
 pub enum Family {
-    /// Links, addresses, routes.
+    /// `NETLINK_ROUTE`: network interfaces, addresses and routes.
     Route,
-    /// nftables and connection tracking.
+    /// `NETLINK_NETFILTER`: nftables and connection tracking.
     Netfilter,
 }
 
@@ -75,7 +76,8 @@ impl Socket {
         };
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
-        // The kernel caps this silently; what it grants is enough for batches as small as ours.
+        // The kernel silently caps the receive buffer size, but the capped size is enough for our small
+        // request batches.
         sockopt::set_socket_recv_buffer_size(&fd, SOCKET_BUFFER_BYTES)?;
         Ok(Self {
             fd,

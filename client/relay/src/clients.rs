@@ -15,7 +15,7 @@ use crate::slots::RelaySlot;
 #[derive(Debug, Clone)]
 pub(crate) struct LastActivity {
     started: Instant,
-    /// Microseconds since `started`.
+    /// Time of the client's last datagram, in microseconds since `started`.
     at: Arc<AtomicU64>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Clients {
     started: Instant,
-    /// Each session with its timestamp in `order`.
+    /// Sessions by client, each with the activity timestamp under which it is filed in the LRU index `order`.
     sessions: BTreeMap<UdpPeer, (u64, Client)>,
     /// LRU order by last activity, updated lazily on eviction.
     order: BTreeSet<(u64, UdpPeer)>,

@@ -1,5 +1,5 @@
 //! TCP and UDP relays that stay within the open file limit. The engine uses them to forward published ports
-//! to a fixed address; an ambassador picks a service instance for each client.
+//! to a fixed address; an ambassador (a local proxy for a service) picks a service instance for each client.
 #![forbid(unsafe_code)]
 
 mod clients;

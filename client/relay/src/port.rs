@@ -32,7 +32,7 @@ impl Port {
     }
 }
 
-/// Requires a Tokio runtime and a non-blocking socket.
+/// Converts a standard TCP listener, which must be non-blocking. Requires a Tokio runtime.
 impl TryFrom<std::net::TcpListener> for Port {
     type Error = io::Error;
 
@@ -41,7 +41,7 @@ impl TryFrom<std::net::TcpListener> for Port {
     }
 }
 
-/// Requires a Tokio runtime and a non-blocking socket.
+/// Converts a standard UDP socket, which must be non-blocking. Requires a Tokio runtime.
 impl TryFrom<std::net::UdpSocket> for Port {
     type Error = io::Error;
 

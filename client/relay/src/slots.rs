@@ -15,7 +15,7 @@ const FILE_LIMIT_DIVISOR: usize = 4;
 /// Minimum interval between warnings that all slots are in use.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A client's slot, released on drop.
+/// A permit to relay one client, released on drop.
 pub(crate) type RelaySlot = OwnedSemaphorePermit;
 
 /// One port's handle to the TCP or UDP client slots, which all ports share.

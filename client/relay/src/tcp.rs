@@ -40,7 +40,7 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
     loop {
         let accepted = async {
             let accepted = listener.accept().await;
-            // Waiting for a slot blocks further accepts on this port only.
+            // At the connection limit, wait for a free slot. This blocks further accepts on this port only.
             (accepted, slots.acquire().await)
         };
         let (accepted, slot) = tokio::select! {

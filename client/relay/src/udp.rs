@@ -154,7 +154,7 @@ impl ReturnPath {
     }
 }
 
-/// Allocates the buffer only once the socket is readable, since there may be many idle clients.
+/// Receives one datagram. Allocates the buffer only once the socket is readable, to save memory with many idle clients.
 async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     loop {
         socket.readable().await?;
@@ -280,7 +280,7 @@ mod tests {
             second,
             "the evicted client gets a new session"
         );
-        // A second port has no client of its own to evict.
+        // All slots are taken, and a second port has no client of its own to evict, so its datagram is dropped.
         let other = TestRelay::new(slots.clone()).await;
         other.client().await.send(b"lost").await.expect("sent");
         while slots.total_exhausted_count() < 3 {

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 pub enum Endpoint {
     /// A TCP port. The host may be a name, an IPv4 address or an IPv6 address in brackets.
     Tcp {
-        /// The host as written.
+        /// The hostname or IP address, exactly as written in the endpoint string.
         host: String,
-        /// The port.
+        /// The server's TCP port.
         port: u16,
         /// Whether to use TLS.
         tls: bool,

@@ -58,9 +58,9 @@ pub enum SdkError {
         code: u16,
         /// The error message.
         message: String,
-        /// Usually the affected key.
+        /// The `cause` field of the etcd error, usually the affected key.
         cause: String,
-        /// The store's index.
+        /// The store's index at the time of the error.
         index: u64,
     },
     /// The engine returned an error.
@@ -78,7 +78,7 @@ pub enum SdkError {
         endpoint: Endpoint,
         /// The HTTP status.
         status: u16,
-        /// The beginning of the body.
+        /// The beginning of the unexpected response body.
         text: String,
     },
     /// The response exceeds the size limit.
@@ -92,7 +92,7 @@ pub enum SdkError {
     /// A value cannot be encoded in a request.
     #[error("{what} cannot be sent in a request: {text:?}")]
     Unsendable {
-        /// The kind of value.
+        /// Describes the value that cannot be sent, for the error message.
         what: &'static str,
         /// The offending value or the encoding error.
         text: String,

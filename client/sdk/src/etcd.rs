@@ -418,7 +418,8 @@ impl EtcdClient {
                 }
                 Err(error) => error,
             };
-            // For a read that got a response, the only possible error here is a member without a leader.
+            // Try the next member if the request was never sent. A read also fails over after a connection
+            // error or `Unexpected`, which here can only mean that the member has no leader.
             let try_next = matches!(error, SdkError::Connect { .. } | SdkError::Tls { .. })
                 || read && (error.is_connection() || matches!(error, SdkError::Unexpected { .. }));
             let is_unresponsive = error.is_connection();

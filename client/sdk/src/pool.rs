@@ -8,8 +8,8 @@ use hyper::client::conn::http1::SendRequest;
 
 use crate::transport::Body;
 
-/// Default idle timeout, well below that of any server. A request that races with the server closing the
-/// connection has an unknown outcome.
+/// How long an idle connection stays in the pool by default. Well below any server's idle timeout, because a
+/// request sent just as the server closes the connection has an unknown outcome.
 pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum idle connections. Further ones are closed after use.
@@ -58,7 +58,8 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes all idle connections. After one fails, each of the others could make another request time out.
+    /// Closes all idle connections. If one connection has failed, the others may be dead too, and each would
+    /// make another request time out.
     pub(crate) fn clear(&self) {
         self.connections().clear();
     }

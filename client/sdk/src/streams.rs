@@ -31,7 +31,7 @@ impl BodyChunks {
             match self.body.frame().await {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(error)),
-                // Ignore trailers.
+                // Return only data frames; HTTP trailers are ignored.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));
@@ -57,7 +57,7 @@ impl ArchiveStream {
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// The next chunk of the archive; `None` at its end.
     ///
     /// # Errors
     /// If the connection breaks, which is also how the engine signals an incomplete archive.

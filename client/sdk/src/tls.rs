@@ -51,7 +51,7 @@ pub enum TlsFilesError {
     /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file path.
+        /// The path of the TLS file that cannot be read.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -59,7 +59,7 @@ pub enum TlsFilesError {
     /// A file does not contain the expected PEM item.
     #[error("{} holds no {what} in PEM form", path.display())]
     Empty {
-        /// The file path.
+        /// The path of the file that lacks the expected PEM item.
         path: PathBuf,
         /// The expected kind of PEM item.
         what: &'static str,
@@ -67,7 +67,7 @@ pub enum TlsFilesError {
     /// A file's contents are invalid, or the certificate and key do not match.
     #[error("{} cannot be used", path.display())]
     Unusable {
-        /// The file path.
+        /// The path of the invalid certificate or key file.
         path: PathBuf,
         /// The underlying rustls error.
         source: Error,

@@ -52,11 +52,11 @@ pub struct Call {
 /// A fully buffered HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// The status.
+    /// The HTTP status code.
     pub status: StatusCode,
-    /// The headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// The body.
+    /// The complete response body.
     pub body: Bytes,
 }
 
@@ -143,7 +143,8 @@ impl Transport {
         }
     }
 
-    /// Disables TCP keepalive so that connections survive network outages, since a container session cannot fail over.
+    /// Disables TCP keepalive so that connections survive network outages. Used for the engine, since an
+    /// attach or exec session cannot resume on another server.
     #[must_use]
     pub(crate) fn without_keepalive(self) -> Self {
         Self {
@@ -276,7 +277,8 @@ impl Transport {
     {
         let result = http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = result.map_err(|error| self.broken_connection_error(error))?;
-        // The task exits once the sender is dropped and the last response is read or dropped.
+        // Drive the HTTP connection in a background task, which exits once the request sender is dropped and
+        // the last response is read or dropped.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }

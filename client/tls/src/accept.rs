@@ -79,7 +79,7 @@ async fn linger(mut socket: TcpStream, message: &[u8]) {
         }
         Ok::<(), io::Error>(())
     };
-    // Best effort: errors and timeouts are ignored.
+    // Draining the connection is best effort: errors and timeouts are ignored.
     drop(timeout(LINGER_TIME, drain).await);
 }
 

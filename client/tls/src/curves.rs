@@ -128,7 +128,7 @@ pub(crate) fn parse_p521_key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningK
 struct P521Key(Arc<p521::ecdsa::SigningKey>);
 
 impl fmt::Debug for P521Key {
-    /// Omits the secret key.
+    /// Omits the private key from the debug output.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("P521Key").finish_non_exhaustive()
     }

@@ -37,7 +37,8 @@ impl Drop for CertificateExpiry {
 }
 
 impl CertificateExpiry {
-    /// Reads the file now and then hourly. `port` names the listener. Requires a Tokio runtime.
+    /// Starts monitoring a certificate file's expiry time, reading it now and then hourly. `port` names the
+    /// listener. Requires a Tokio runtime.
     #[must_use]
     pub fn watch(port: &'static str, file: &Path) -> Self {
         let seconds = Arc::new(AtomicI64::new(0));
@@ -88,7 +89,7 @@ impl ExpiryWatcher {
         let certificates = Pem::read(&self.file).and_then(|pem| pem.certificates());
         let expiry = certificates.ok().and_then(|all| earliest_expiry(&all)).unwrap_or(0);
         self.seconds.store(expiry, Ordering::Relaxed);
-        // A clock before 1970 is harmless here.
+        // Treat a system clock before 1970 as zero; it only affects the expiry warning.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let remaining = expiry.saturating_sub(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
         let expires_soon = expiry != 0 && remaining < WARNING_DAYS * DAY_SECONDS;

@@ -17,7 +17,7 @@ pub enum FileError {
     /// The file cannot be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file path.
+        /// The path of the file that cannot be read.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -25,7 +25,7 @@ pub enum FileError {
     /// The file exceeds the size limit.
     #[error("{} is longer than {limit} bytes", path.display())]
     TooLong {
-        /// The file path.
+        /// The path of the oversized file.
         path: PathBuf,
         /// The size limit in bytes.
         limit: u64,
@@ -33,7 +33,7 @@ pub enum FileError {
     /// The file does not contain the expected PEM item.
     #[error("{} holds no {what} in PEM form", path.display())]
     Empty {
-        /// The file path.
+        /// The path of the file that lacks the expected PEM item.
         path: PathBuf,
         /// The expected kind of PEM item.
         what: &'static str,
@@ -41,7 +41,7 @@ pub enum FileError {
     /// The file's contents are invalid or do not match the other TLS files.
     #[error("{} cannot be used", path.display())]
     Unusable {
-        /// The file path.
+        /// The path of the invalid file.
         path: PathBuf,
         /// The underlying rustls error.
         source: rustls::Error,
@@ -83,7 +83,7 @@ pub struct Pem {
 }
 
 impl std::fmt::Debug for Pem {
-    /// Omits the contents, which may be a private key.
+    /// Omits the file's contents from the debug output, since they may be a private key.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_tuple("Pem").field(&self.path).finish()
     }
@@ -122,7 +122,7 @@ impl Pem {
         }
     }
 
-    /// The file path.
+    /// The path that the PEM data was read from.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

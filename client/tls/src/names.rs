@@ -55,7 +55,7 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
 pub struct SubjectAltNames {
     /// DNS names, which may start with a `*` wildcard.
     pub dns: Vec<String>,
-    /// IP addresses.
+    /// The IP addresses that the certificate is valid for.
     pub addresses: Vec<IpAddr>,
 }
 

@@ -73,7 +73,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
         }
     }
 
-    /// The current value.
+    /// The most recently loaded value.
     #[must_use]
     pub fn get(&self) -> Arc<T> {
         self.value.load_full()

@@ -29,7 +29,8 @@ impl UnauthenticatedConnections {
         }
     }
 
-    /// Adds a new connection.
+    /// Tracks a new unauthenticated connection. If a limit is reached, the oldest connection counted against
+    /// that limit is closed.
     pub fn admit(&mut self, address: IpAddr) -> PendingAuth {
         self.open.retain(|(_, sender)| !sender.is_closed());
         let same_address = self.open.iter().enumerate().filter(|(_, (other, _))| *other == address);

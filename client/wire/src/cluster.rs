@@ -9,7 +9,7 @@ use crate::docker::ContainerSummary;
 /// The store directory for all cluster state. Only the cluster's hosts may access it.
 pub const DIRECTORY: &str = "/_berth/cluster";
 
-/// Key in a host's `facts` that advertises support for encrypted backups and CA rotation.
+/// Key in a host's built-in attributes (`facts`) that advertises support for encrypted backups and CA rotation.
 pub const SECRETS_FACT: &str = "secrets";
 
 /// File name of the cluster socket, in the same directory as the engine socket.
@@ -18,7 +18,8 @@ pub const SOCKET: &str = "cluster.sock";
 /// The header with which a cluster host authenticates to the store.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
 
-/// Prefix of the [`PlacementRow`] reason that lists the anonymous volumes left behind when a container moved.
+/// How the message in a [`PlacementRow`] begins that lists the anonymous volumes left on the old host when a
+/// container moved.
 pub const LEFT_DATA: &str = "the data of its anonymous volume";
 
 /// Format version of the cluster records.
@@ -30,7 +31,7 @@ pub const FORMAT: u32 = 1;
 pub struct HostDocument {
     /// The record's format version.
     pub format: u32,
-    /// A random hexadecimal ID.
+    /// The host's ID, a random hexadecimal string.
     pub id: String,
     /// Display name: the machine's hostname, unless another host already uses it.
     pub name: String,
@@ -38,13 +39,13 @@ pub struct HostDocument {
     pub address: String,
     /// The port for connections from other hosts.
     pub port: u16,
-    /// Berth's version.
+    /// The Berth version that the host runs.
     pub version: String,
-    /// Number of CPUs.
+    /// Number of CPUs on the host.
     pub cpus: u32,
-    /// Total memory in bytes.
+    /// The host's total memory in bytes.
     pub memory: u64,
-    /// The host runs a store member rather than a gateway.
+    /// Whether the host runs a Raft member of the store, rather than a proxy to the members.
     pub is_member: bool,
     /// When the host joined, in Unix seconds.
     pub since: i64,
@@ -52,7 +53,8 @@ pub struct HostDocument {
     pub labels: BTreeMap<String, String>,
     /// Built-in attributes for placement constraints, such as `architecture`, `kernelversion` and `operatingsystem`.
     pub facts: BTreeMap<String, String>,
-    /// The host creates the containers scheduled on it. False for older versions.
+    /// Whether the host can create the containers that the scheduler assigns to it. False for hosts that run
+    /// an older Berth version.
     pub takes_containers: bool,
 }
 
@@ -115,9 +117,9 @@ impl Strategy {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reserved {
-    /// Bytes of memory.
+    /// Reserved memory in bytes.
     pub memory: u64,
-    /// CPU in units of 10^-9 cores.
+    /// Reserved CPU in billionths of a core.
     pub nano_cpus: u64,
     /// Published host ports, such as `80/tcp`.
     pub ports: BTreeSet<String>,
@@ -129,12 +131,12 @@ pub struct Reserved {
 pub struct Inventory {
     /// Image names by image ID.
     pub images: BTreeMap<String, Vec<String>>,
-    /// Named volumes.
+    /// The names of the host's named volumes.
     pub volumes: BTreeSet<String>,
     /// Names of user-defined networks, by ID.
     pub networks: BTreeMap<String, String>,
-    /// Resources reserved by running containers that were created through the engine socket rather than the
-    /// cluster socket.
+    /// Resources reserved by running containers that were created directly on this host's engine, not through
+    /// the cluster.
     pub reserved: Reserved,
 }
 
@@ -148,7 +150,7 @@ pub struct PlacementRow {
     pub name: String,
     /// The name of the assigned host; empty if unassigned.
     pub host: String,
-    /// The host has created the container, and no move is in progress.
+    /// Whether the assigned host has created the container and it is not being moved to another host.
     pub is_settled: bool,
     /// Why the scheduler chose this host over the others.
     pub reasons: Vec<String>,
@@ -156,13 +158,14 @@ pub struct PlacementRow {
     pub fail_over: String,
     /// What the container is waiting for; empty if nothing.
     pub waits: String,
-    /// Why a requested move off the host has not happened; empty if none was requested.
+    /// Why the container is still on its host although a move to another host was requested; empty if none
+    /// was requested.
     pub stays: String,
     /// Why the cluster rejected the container; empty if it did not.
     pub refusal: String,
 }
 
-/// A container move that would rebalance the hosts.
+/// A proposed move of containers from one host to another, to rebalance the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MoveRow {
@@ -176,7 +179,8 @@ pub struct MoveRow {
     pub to: String,
 }
 
-/// `status/ID`: a host's containers and load. Used when the host is unreachable.
+/// The store record `status/ID`: a host's last reported containers and load. Other hosts read it when that
+/// host is unreachable.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostStatus {
@@ -206,9 +210,9 @@ pub struct HostRow {
     pub running: u64,
     /// Total number of containers.
     pub containers: u64,
-    /// See [`HostStatus::load`].
+    /// The host's one-minute load average.
     pub load: f64,
-    /// See [`HostStatus::memory_free`].
+    /// The host's available memory in bytes.
     pub memory_free: u64,
     /// Whether the host's store is a voting member; `None` if unknown.
     pub has_vote: Option<bool>,
@@ -266,14 +270,14 @@ pub enum MachineDriver {
     Local {
         /// The ID of the host that runs the machine.
         owner: String,
-        /// The directory on the owner host with the machine's files.
+        /// The directory with the machine's files, on the host that runs the machine.
         folder: String,
     },
     /// A QEMU virtual machine on another host, accessed over SSH from that host.
     Qemu {
         /// The ID of the host that runs the VM.
         owner: String,
-        /// The directory on the owner host with the VM's disk and keys.
+        /// The directory with the VM's disk and keys, on the host that runs the VM.
         folder: String,
         /// SSH connection settings.
         ssh: SshAccess,
@@ -311,7 +315,7 @@ impl MachineDriver {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SshAccess {
-    /// An IP address or hostname.
+    /// The IP address or hostname of the SSH server.
     pub destination: String,
     /// The SSH user.
     pub user: String,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Event {
-    /// `get`, `set`, `create`, `update`, `delete`, `compareAndSwap`, `compareAndDelete`, `expire`.
+    /// The operation performed: `get`, `set`, `create`, `update`, `delete`, `compareAndSwap`,
+    /// `compareAndDelete` or `expire`.
     pub action: String,
     /// The node's current state.
     pub node: Node,
@@ -53,10 +54,10 @@ pub struct ErrorBody {
     pub error_code: u16,
     /// The error message.
     pub message: String,
-    /// Usually the affected key.
+    /// The subject of the error, usually the affected key.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cause: String,
-    /// The store's index.
+    /// The store's index at the time of the error.
     pub index: u64,
 }
 
@@ -74,7 +75,7 @@ pub struct Version {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
-    /// `true` or `false`, as text.
+    /// Whether the member is healthy, as the string `true` or `false`.
     pub health: String,
 }
 
@@ -82,7 +83,7 @@ pub struct Health {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MembersBody {
-    /// All members.
+    /// All members of the store cluster.
     pub members: Vec<Member>,
 }
 
@@ -106,7 +107,7 @@ pub struct Member {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandingsBody {
-    /// All members.
+    /// All members of the store cluster, each with its leader and learner status.
     pub members: Vec<Standing>,
 }
 

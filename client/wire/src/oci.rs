@@ -40,7 +40,7 @@ pub struct Descriptor {
     /// The blob's media type.
     #[serde(deserialize_with = "nullable")]
     pub media_type: String,
-    /// `sha256:` followed by 64 hex digits.
+    /// The blob's digest: `sha256:` followed by 64 hex digits.
     pub digest: String,
     /// The blob's size in bytes.
     pub size: u64,
@@ -74,14 +74,14 @@ pub struct Platform {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Manifest {
-    /// Always 2.
+    /// The manifest's schema version; always 2.
     pub schema_version: u32,
     /// The manifest's media type.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     /// The image config blob.
     pub config: Descriptor,
-    /// The layers.
+    /// The image's layer blobs, base layer first.
     #[serde(deserialize_with = "nullable")]
     pub layers: Vec<Descriptor>,
 }
@@ -90,12 +90,12 @@ pub struct Manifest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Index {
-    /// Always 2.
+    /// The image index's schema version; always 2.
     pub schema_version: u32,
     /// The index's media type.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub media_type: String,
-    /// The manifests.
+    /// References to the image manifests in this index.
     #[serde(deserialize_with = "nullable")]
     pub manifests: Vec<Descriptor>,
 }

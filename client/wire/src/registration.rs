@@ -18,7 +18,7 @@ pub struct Registration {
     pub image: String,
     /// Environment variables starting with `SERVICE_`. Others are excluded because they may contain secrets.
     pub service_variables: BTreeMap<String, String>,
-    /// All labels.
+    /// All of the container's labels.
     pub labels: BTreeMap<String, String>,
     /// The container's exposed and published ports.
     pub endpoints: Vec<RegisteredPort>,
@@ -55,7 +55,7 @@ pub enum InstanceState {
 }
 
 impl InstanceState {
-    /// The state's name in instance documents.
+    /// The state's name in the JSON document that describes a service instance in the store.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ impl InstanceState {
 pub struct RegisteredPort {
     /// The port inside the container.
     pub port: u16,
-    /// `tcp`, `udp` or `sctp`.
+    /// The transport protocol: `tcp`, `udp` or `sctp`.
     pub protocol: String,
     /// The container's own `ip:port`; `None` if it uses the host network or is not running.
     pub address: Option<String>,

@@ -20,7 +20,7 @@ enum ParseState {
 #[derive(Debug)]
 pub struct RequestLines {
     state: ParseState,
-    /// The start of the current line.
+    /// The first bytes of the request line or header line being read.
     line: Vec<u8>,
     next: ParseState,
 }

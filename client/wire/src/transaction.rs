@@ -23,10 +23,10 @@ pub struct Condition {
     /// Whether the key must exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_exist: Option<bool>,
-    /// The required value.
+    /// The value that the key must currently have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_value: Option<String>,
-    /// The required `modifiedIndex`.
+    /// The `modifiedIndex` that the key must currently have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev_index: Option<u64>,
 }
@@ -47,7 +47,7 @@ pub enum Write {
 pub struct SetWrite {
     /// The key to write.
     pub key: String,
-    /// The new value.
+    /// The value to write to the key.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value: String,
     /// Seconds until the key expires.

@@ -100,7 +100,8 @@ pub(crate) struct IncomingArchive {
 pub(crate) type ArchiveSender = mpsc::Sender<io::Result<Bytes>>;
 
 impl IncomingArchive {
-    /// Creates the sender and the reader. The permit is released when the reader is dropped.
+    /// Creates the archive's chunk sender and its reader. `permit` limits concurrent build context transfers
+    /// and is released when the reader is dropped.
     pub(crate) fn new(permit: OwnedSemaphorePermit) -> (ArchiveSender, Self) {
         let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let incoming = Self {
@@ -110,7 +111,7 @@ impl IncomingArchive {
         (sender, incoming)
     }
 
-    /// Returns the permit so that the next reader can reuse it.
+    /// Returns the permit that limits concurrent transfers, so that the next archive reader can reuse it.
     pub(crate) fn into_permit(self) -> OwnedSemaphorePermit {
         self.permit
     }
@@ -125,7 +126,7 @@ impl Read for IncomingArchive {
 /// Forwards an error to the reader, which would otherwise mistake the closed channel for the end of the archive.
 async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Result<(), Status> {
     if let Err(status) = &result {
-        // If the reader is gone, it reports its own error.
+        // Ignore a send failure: if the archive reader has already stopped, it reports its own error.
         let _ = sender.send(Err(io::Error::other(status.message().to_owned()))).await;
     }
     result
@@ -167,7 +168,7 @@ pub(crate) async fn send_files(
             }
         }
         step.report_transfer("transferring context:", count, true).await;
-        // The reader may stop before the end-of-archive marker.
+        // Ignore a send failure: the tar reader may stop before the end-of-archive marker.
         let _ = sender.send(Ok(archive.finish()?)).await;
         Ok(())
     };

@@ -143,7 +143,7 @@ impl Job {
     }
 
     pub(crate) fn fail(&self, status: &Status) {
-        // The first error wins.
+        // Keep only the build's first error.
         let _ = self.failure.set(status.clone());
     }
 

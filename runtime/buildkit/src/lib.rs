@@ -36,7 +36,8 @@ use session::Sessions;
 /// Header in which a client sends its session ID.
 pub const SESSION_ID_HEADER: &str = "x-docker-expose-session-uuid";
 
-/// Maximum concurrent build context transfers; further builds wait. Each blocks a thread on its client.
+/// Maximum concurrent build context transfers; further builds wait. Each transfer occupies a thread that
+/// blocks while waiting for the client's data.
 const MAX_CONTEXT_TRANSFERS: usize = 32;
 
 /// Maximum concurrent RPCs per connection. Compose builds a project's images in parallel, with a few RPCs each.
@@ -129,7 +130,7 @@ impl BuildKit {
             Ok(id) => BuildUpdate::Built(id),
             Err(status) => BuildUpdate::Failed(status.message().to_owned()),
         };
-        // The client may have disconnected.
+        // Ignore a failure to send the build result: the client may have disconnected.
         let _ = updates.send(end).await;
     }
 

@@ -21,7 +21,7 @@ const FILE_SEND_URL: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
 /// Header that selects one of the client's exporters. Only one is supported.
 const EXPORTER_ID_HEADER: &str = "buildkit-attachable-exporter-id";
 
-/// Payload size of one message.
+/// Bytes of file data per gRPC message sent to the client.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Chunks buffered for the client before the archive writer blocks.
@@ -249,7 +249,7 @@ fn tar_entry_to_stat<R: Read>(entry: &tar::Entry<'_, R>) -> io::Result<Stat> {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let link = entry.link_name()?;
     Ok(Stat {
-        // No leading `./` and no trailing slash.
+        // Send the entry's path without a leading `./` or a trailing slash.
         path: path.components().as_path().as_os_str().as_bytes().to_vec(),
         mode: to_go_file_mode(header.entry_type(), header.mode()?),
         size: number(entry.size()),

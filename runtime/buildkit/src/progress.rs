@@ -22,7 +22,7 @@ const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between byte count updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// All command output is reported as stdout.
+/// BuildKit's log stream number for stdout, on which all output of build commands is reported.
 const STDOUT: i64 = 1;
 
 /// The progress stream of one build.
@@ -32,7 +32,8 @@ pub(crate) struct Progress {
     steps: AtomicU64,
     sender: Mutex<Option<mpsc::Sender<StatusResponse>>>,
     reader: Mutex<Option<mpsc::Receiver<StatusResponse>>>,
-    /// No client subscribed within the timeout.
+    /// Set if no client made a `Status` call in time to read the progress updates; the build then stops
+    /// waiting for one.
     subscribe_timed_out: AtomicBool,
 }
 

@@ -43,7 +43,7 @@ const CACHE_RECORD_ID: &str = "steps";
 /// Maximum unfinished builds per connection. Further builds are rejected.
 const MAX_JOBS: usize = 1024;
 
-/// One connection with its builds.
+/// A client's gRPC control connection and the builds started on it.
 #[derive(Debug)]
 pub(crate) struct Connection {
     shared: Arc<BuildServerState>,
@@ -154,7 +154,8 @@ struct JobGuard<'a> {
 impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
         self.job.progress.close();
-        // Keep the job if the client has not called `Status` yet.
+        // If the client has not called the `Status` RPC yet, keep the finished job so that it can still read
+        // the progress updates.
         if self.job.progress.has_subscriber() {
             self.connection.remove_job(self.reference);
         }
@@ -244,7 +245,8 @@ impl Connection {
             guard.job.export_files(&self.shared, &plan, (id, &before)).await?;
         }
         let exported = image.into_iter().flat_map(|id| {
-            // A newly built image has no manifest yet, so its ID serves as both digests.
+            // A newly built image has no manifest yet, so report its ID as both the manifest digest and the
+            // config digest.
             ["containerimage.digest", "containerimage.config.digest"].map(|name| (name.to_owned(), id.clone()))
         });
         Ok(SolveResponse {

@@ -30,7 +30,7 @@ pub(crate) fn open(
                 break;
             }
         }
-        // EOF closes the session.
+        // The client's stream has ended, so pass on the EOF, which closes the tunnelled session.
         let _ = to.shutdown().await;
     };
     let outbound = async move {

@@ -8,9 +8,9 @@ use crate::network::{Body, RequestOrigin, Response};
 use crate::process::{set_with_ttl, unconditional_txn};
 use crate::world::{DaemonEvent, World};
 
-/// TTL of the announcer's lease.
+/// TTL of the lease that a host's service registrations are attached to.
 const LEASE_TTL_SECS: u64 = 30;
-/// Interval between lease renewals.
+/// Interval between renewals of the lease for service registrations.
 const RENEWAL_INTERVAL_MS: u64 = 10_000;
 /// Delay after a rejected write, in milliseconds.
 const RETRY_INTERVAL: u64 = 500;

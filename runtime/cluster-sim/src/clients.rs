@@ -24,9 +24,9 @@ pub(crate) struct Expectation {
     pub(crate) is_at_most_once: bool,
     /// Required value of the host's `disk` label.
     pub(crate) disk: Option<&'static str>,
-    /// The container must not share a host with another that has this flag.
+    /// Whether the container must not share a host with any other container that also has anti-affinity.
     pub(crate) has_anti_affinity: bool,
-    /// The store has accepted the request.
+    /// Whether the request to create the container has been written to the store.
     pub(crate) is_accepted: bool,
     /// The container was reported as running, and nothing that could stop it has happened since.
     pub(crate) must_run: bool,
@@ -93,7 +93,8 @@ impl World {
         }
     }
 
-    /// Requests a container through a host that has not yet seen a container move.
+    /// Creates a container through a host whose cached cluster state does not yet show that another container
+    /// has just moved, to provoke a race.
     pub(crate) fn request_during_move(&mut self, host: usize) {
         if self.is_up(host) {
             let state = Rc::clone(&self.process(host).state);
@@ -213,7 +214,7 @@ impl World {
         self.expectations.get_mut(id).expect("a known container")
     }
 
-    /// `docker stop` or `docker rm -f`.
+    /// Simulates a client running `docker stop` or `docker rm -f` on a random container.
     fn stop_or_remove_container(&mut self, origin_host: usize, state: &State) {
         let id = format!("c{}", self.rng.usize(..self.expectations.len()));
         let Some(container) = state.containers.get(&id).filter(|one| one.observed().is_some()) else {
@@ -291,7 +292,8 @@ impl World {
     }
 }
 
-/// Adds a colocation constraint to a request and pins it to the host where the receiving host sees the shared resource.
+/// Makes the requested container share a host-local resource (`tie`), and pins it to the host of a container
+/// that uses the resource according to `state`. If there is none, prefers the host that received the request.
 fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalResource) {
     let users = state.containers.iter().filter(|(id, container)| {
         let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);

@@ -1,4 +1,5 @@
-//! A simulated container engine: executes the agent's steps with random delays and failures.
+//! A simulated container engine: executes the reconciliation steps of a host's agent (create, start, stop and
+//! so on) with random delays and failures.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,10 +12,10 @@ use crate::network::{RequestOrigin, Response};
 use crate::process::RETRY_INTERVAL;
 use crate::world::{DaemonEvent, Host, World};
 
-/// A step in progress, with the container's state from when it started.
+/// A reconciliation step in progress, with the container's cluster state from when the step started.
 #[derive(Debug)]
 pub(crate) struct Task {
-    /// `None` for a write, which the store executes.
+    /// The step for the simulated engine to execute; `None` if the step is a store write.
     step: Option<ReconcileStep>,
     container: Container,
 }
@@ -34,7 +35,8 @@ impl World {
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
-            // An eviction is confirmed only after the announcer has deregistered the instance.
+            // A host confirms that it has removed an evicted container only after the container's service
+            // registration is gone.
             let is_confirmation = matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
             let is_early = (is_confirmation || matches!(step, ReconcileStep::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));

@@ -42,8 +42,9 @@ impl World {
         let group = colocation_group(state, id);
         let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
         let reports = group.iter().filter_map(|(_, entry)| entry.report.as_ref());
-        // A backup may contain the one-minute lease of a host that shut down gracefully. A handover from that
-        // host also waits, since its instance may still be running.
+        // Skip the check if the container involves a dead host whose lease has not expired yet: a restored
+        // backup may contain the one-minute lease from its graceful shutdown. Moving the container off that
+        // host waits too, since it might still be running there.
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
@@ -106,7 +107,7 @@ impl World {
         )
     }
 
-    /// A live host must have exactly the instances that the store has placed on it.
+    /// Checks that a live host has exactly the containers that the store assigns to it.
     fn check_host(&self, host: usize) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();

@@ -9,27 +9,31 @@ use crate::network::RequestOrigin;
 /// A deliberately injected bug, usually a condition removed from transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// Drops the scheduler's transaction condition on the `scheduler` key.
+    /// Injected bug: the scheduler writes without checking that it still holds the `scheduler` leadership key.
     Term,
-    /// Drops the agent's transaction condition on a container's placement.
+    /// Injected bug: a host's agent writes without checking that the container's host assignment is unchanged.
     Placement,
-    /// Drops the announcer's transaction condition on a container's placement.
+    /// Injected bug: a host registers a container for service discovery without checking that it is still
+    /// assigned to that host.
     Fence,
-    /// Drops the agent's transaction condition on its own lease.
+    /// Injected bug: a host's agent writes without checking that it still holds its host lease.
     OwnLease,
-    /// Drops the scheduler's transaction conditions on the leases of a move's source and target hosts.
+    /// Injected bug: the scheduler moves a container without checking the leases of the source and target hosts.
     Leases,
-    /// Drops the scheduler's transaction condition on a lost host's registrations.
+    /// Injected bug: the scheduler's transactions omit the check on a lost host's service registrations.
     Registrations,
-    /// Drops every writer's transaction condition on a container's status report.
+    /// Injected bug: all transactions omit the check that a container's status report is unchanged.
     Report,
-    /// Drops the agent's transaction condition on an eviction.
+    /// Injected bug: a host's agent writes without checking the eviction record, which tells a host to remove
+    /// its instance of a container.
     Eviction,
-    /// Drops the scheduler's transaction condition on a host's operator settings.
+    /// Injected bug: the scheduler writes without checking that a host's operator settings (availability and
+    /// labels) are unchanged.
     Settings,
-    /// The keeper ignores fencing deadlines.
+    /// Injected bug: the keeper (container shim) does not kill containers when their fencing deadline passes.
     Keeper,
-    /// A host that reacquires its lease trusts cluster state from before the reacquisition.
+    /// Injected bug: a host that lost and reacquired its lease trusts its cached cluster state from before
+    /// the reacquisition.
     LeaseClock,
 }
 

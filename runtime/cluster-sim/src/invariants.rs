@@ -134,7 +134,8 @@ impl World {
             .get(id)
             .is_some_and(|instance| instance.staged.is_some() && machine.local.failures.contains_key(id));
         let is_evicted = is_staged || state.eviction(&machine.document.id, id).is_some();
-        // After a restore, an instance is also superseded by a newer one that has been started.
+        // After a backup restore, a host may also remove its instance of a container if a newer instance has
+        // been started.
         let later = state
             .containers
             .get(id)
@@ -145,7 +146,7 @@ impl World {
         }
     }
 
-    /// The engine rejects a duplicate container ID or name.
+    /// Checks that the host has no container with this ID or name yet, since a real engine would reject the duplicate.
     pub(crate) fn check_create(&self, host: usize, id: &str, name: &str) -> CheckResult {
         let instances = &self.hosts[host].local.instances;
         let mut names = instances
@@ -157,7 +158,8 @@ impl World {
         })
     }
 
-    /// The engine cannot start a container whose port is in use.
+    /// Checks that the container's published ports are free on the host, since a real engine could not start
+    /// it otherwise.
     pub(crate) fn check_ports(&self, host: usize, id: &str) -> CheckResult {
         let machine = &self.hosts[host];
         let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
@@ -197,7 +199,8 @@ impl World {
         }
     }
 
-    /// Tightens the client's expectation once the store has accepted the container or recorded it as running.
+    /// Updates what the simulator expects of a container: it must exist once the store has accepted it, and
+    /// keep running once recorded as running.
     fn on_container_update(&mut self, message: &Message, id: &str, container: &Container) {
         let is_restored = self.is_restored();
         let expectation = self.expectation(id);
@@ -278,7 +281,8 @@ impl World {
         instances.iter().try_for_each(|(host, generation)| {
             let is_placed =
                 placement.is_some_and(|placement| placement.host == *host && placement.generation == *generation);
-            // A client's removal races with the announcer's deregistration.
+            // Tolerate a leftover registration of a container that a client has just removed, since
+            // deregistration follows asynchronously.
             let is_removed = self.expectations[id].may_be_gone && !self.hosts[host_index(host)].running.contains(id);
             let is_old = state
                 .containers
@@ -336,7 +340,8 @@ impl World {
     }
 }
 
-/// Whether the scheduler's view justifies moving a container off a host that still holds its lease.
+/// Whether the scheduler's cached cluster state justifies moving a container off a host that still holds its
+/// lease, for example because the host is being drained.
 fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
     let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
     let mut group = colocation_group(view, id).into_iter();
@@ -344,7 +349,7 @@ fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
         || group.any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
 }
 
-/// No write may be applied under a stale scheduler term, lease or placement.
+/// Checks that no write was applied whose sender had an outdated scheduler term, host lease or container assignment.
 fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckResult {
     let host = format!("h{}", message.host);
     if message.purpose == RequestOrigin::Scheduler {

@@ -1,4 +1,5 @@
-//! Fencing of at-most-once containers: the keeper kills each at its deadline, even while the daemon is down.
+//! Simulates the keeper (container shim), which fences containers that must never run on two hosts: it kills
+//! each one when its deadline passes, even while the daemon is down.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::invariants::{CheckResult, require};
 use crate::process::LEASE_TTL_SECS;
 use crate::world::{Event, World};
 
-/// Interval between the keeper's deadline checks.
+/// How often the keeper (container shim) checks for containers whose fencing deadline has passed.
 const POLL_INTERVAL_MS: u64 = 50;
 
 impl World {
@@ -24,7 +25,8 @@ impl World {
             .is_some_and(|expectation| expectation.is_at_most_once)
     }
 
-    /// A container's fencing deadline, as computed by the host's daemon.
+    /// The time at which the container must be killed unless the host renews its lease, as computed by the
+    /// host's daemon.
     fn fencing_deadline(&mut self, host: usize, id: &str) -> Duration {
         let machine = &mut self.hosts[host];
         let (Some(process), Some(instance)) = (&mut machine.process, machine.local.instances.get(id)) else {

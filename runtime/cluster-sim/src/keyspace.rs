@@ -1,4 +1,5 @@
-//! Wraps the real store and keeps the cluster state after each event. Simulated hosts share these versions.
+//! Wraps the real key-value store and keeps a snapshot of the cluster state after each event. Simulated hosts
+//! share these snapshots as their cached state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -8,22 +9,24 @@ use berth_store::{Command, Condition, HISTORY_EVENTS, Key, Kind, NodeView, Put, 
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
-/// Key prefix for registrations: `/services/ID/HOST` holds the instance's generation.
+/// Key prefix of simulated service registrations. `/services/ID/HOST` holds the generation number of the
+/// container's assignment to that host.
 pub(crate) const SERVICES_PREFIX: &str = "/services/";
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Keyspace {
     store: Store,
-    /// Cluster time in milliseconds.
+    /// The store's clock for TTL expiry, in milliseconds. It advances only while there is a quorum.
     pub(crate) time: u64,
     pub(crate) head: Rc<State>,
-    /// Recent state versions; the newest is `head`.
+    /// Recent snapshots of the cluster state, oldest first; the last one is the current state.
     versions: VecDeque<Rc<State>>,
-    /// Total number of state versions so far.
+    /// Total number of cluster state snapshots so far, which is also the position of the newest.
     pub(crate) position: usize,
     /// How many backups were restored.
     pub(crate) epoch: u64,
-    /// The generations of the registered instances, by container and host.
+    /// The current service registrations: by container ID and host, the generation number of the container's
+    /// assignment to that host.
     pub(crate) registered: BTreeMap<String, BTreeMap<String, u64>>,
     /// The containers that each host has registered.
     pub(crate) registered_by: BTreeMap<String, BTreeSet<String>>,
@@ -98,7 +101,7 @@ impl Keyspace {
         self.store.next_deadline().is_some_and(|due| due < self.time)
     }
 
-    /// Returns the changed keys, or `None` if the store rejects the command.
+    /// Applies a command to the store. Returns the changed keys, or `None` if the store rejects it.
     pub(crate) fn apply(&mut self, kind: Kind) -> Option<Vec<String>> {
         let cluster_ms = self.time;
         let applied = self.store.apply(&Command { cluster_ms, kind }).ok()?;

@@ -13,7 +13,7 @@ use crate::world::{DaemonEvent, Event, World, host_index};
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) is_large: bool,
-    /// When the last fault ends.
+    /// The simulated time at which fault injection stops, in milliseconds.
     pub(crate) faults_end_at: u64,
     /// The only fault is loss of quorum, so no container may move or stop.
     pub(crate) quorum_loss_only: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Scenario {
     pub(crate) message_fault_percent: u32,
     /// Percentage of engine steps that fail.
     pub(crate) step_failure_percent: u32,
-    /// Percentage of watch reads that stop before the newest event.
+    /// Percentage of watch reads that deliver only some of the pending events, leaving the host's cached state behind.
     pub(crate) partial_read_percent: u32,
     /// Percentage of client actions that immediately follow the previous one.
     pub(crate) rapid_action_percent: u32,
@@ -32,7 +32,8 @@ pub(crate) struct Scenario {
     /// Maximum watch lag in the absence of faults.
     pub(crate) max_watch_lag_ms: u64,
     pub(crate) initial_containers: usize,
-    /// Size of a colocation group large enough to need several transactions to move.
+    /// Number of containers in a group that must share a host, chosen so that moving the group takes several
+    /// transactions.
     pub(crate) large_group_size: usize,
     /// Number of client actions per round, and of hosts affected by one fault.
     pub(crate) burst: usize,
@@ -107,8 +108,8 @@ impl World {
         host.map_or_else(|| self.rng.usize(..self.hosts.len()), host_index)
     }
 
-    /// Provokes races that chance rarely produces: right after a move, the old host returns or one of the two
-    /// hosts fails.
+    /// Provokes races that random faults rarely produce: right after a container moves to another host, the
+    /// old host comes back or one of the two hosts fails.
     pub(crate) fn inject_move_fault(&mut self, from: usize, to: usize) {
         if !self.should_inject_fault(self.scenario.move_fault_percent) {
             return;
@@ -128,7 +129,8 @@ impl World {
         }
     }
 
-    /// Reconnects a lost host's announcer before its agent, just after the scheduler has revoked the announcer's lease.
+    /// Provokes a race: just after the scheduler has revoked a lost host's service registration lease, the
+    /// host reconnects and reacquires that lease before it learns that its containers have moved.
     pub(crate) fn inject_announcer_race(&mut self, message: &Message, host: usize) {
         if message.purpose == RequestOrigin::Scheduler
             && self.hosts[host].process.is_some()

@@ -17,21 +17,21 @@ const TIMEOUT: u64 = 2_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestOrigin {
     Scheduler,
-    /// The agent, for the container with this ID.
+    /// The host's agent, acting on the container with this ID.
     Agent(String),
     /// A write that acquires or renews the host's lease.
     Lease(LeaseWrite),
-    /// A renewal of the announcer's lease.
+    /// A renewal of the lease that the host's service registrations are attached to.
     AnnouncerRenewal,
     AnnouncerLease,
     Announcer,
-    /// A writer that ignores the response.
+    /// Any other sender; the response to its request is ignored.
     Other,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Response {
-    /// With the index of the last write, and the count of restored backups.
+    /// The store applied the request. Holds the index of the last write and the number of backup restores so far.
     Applied(u64, u64),
     Rejected,
     Unknown,
@@ -40,11 +40,11 @@ pub(crate) enum Response {
 #[derive(Debug)]
 pub(crate) enum Body {
     Transaction(Transaction),
-    /// Lease key, value and TTL in seconds.
+    /// A lease renewal: the lease's key, its expected value and the TTL in seconds.
     Renewal(String, String, u64),
 }
 
-/// A request, with the sender's view of the state when it was sent.
+/// A request to the store, with the sender's cached cluster state at the time of sending.
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) host: usize,

@@ -13,7 +13,8 @@ use crate::keyspace::transaction_command;
 use crate::network::{Body, RequestOrigin, Response};
 use crate::world::{DaemonEvent, World};
 
-/// TTL of a host lease, and of a lease with the value [`AWAY`].
+/// TTL of a host's lease: normally, and when it is marked [`AWAY`] because the daemon has exited while its
+/// containers keep running.
 pub(crate) const LEASE_TTL_SECS: u64 = 9;
 const AWAY_LEASE_TTL_SECS: u64 = 60;
 /// Interval between lease renewals.
@@ -26,20 +27,22 @@ pub(crate) struct Process {
     pub(crate) number: u64,
     pub(crate) lease: String,
     pub(crate) state: Rc<State>,
-    /// History position and restore epoch of `state`; `None` before the first read.
+    /// How far the daemon's watch has read: the position in the store's history, and the number of backup
+    /// restores at that point. `None` before the first read.
     watch_position: Option<(usize, u64)>,
     is_notified: bool,
-    /// Times of the polls already scheduled.
+    /// The simulated times at which a run of the daemon's control loops is already scheduled.
     polls: BTreeSet<u64>,
     scheduler: Scheduler,
     pub(crate) lease_clock: LeaseClock,
     /// Number of pending scheduler transactions.
     pending: usize,
-    /// Store index that the state must reach before the next scheduling round.
+    /// Store index that the cached cluster state must reach before the scheduler runs again.
     awaited_index: u64,
-    /// Backoff after a rejected write: the state version at that time, and when the backoff ends.
+    /// The scheduler's backoff after a rejected write: the cluster state version at the rejection, and the
+    /// time at which the backoff ends.
     pause: Option<(u64, u64)>,
-    /// The step in progress for each container.
+    /// The reconciliation step in progress for each container, by container ID.
     pub(crate) tasks: BTreeMap<String, Task>,
     pub(crate) announcer: Announcer,
 }
@@ -116,7 +119,7 @@ impl World {
         self.wake(host, delay * 3, DaemonEvent::RenewAnnouncer);
     }
 
-    /// Kills a host's daemon. Each step in progress randomly completes or is lost.
+    /// Kills a host's daemon. Each container operation in progress randomly either completes or is lost.
     pub(crate) fn kill_process(&mut self, host: usize) {
         let Some(process) = self.hosts[host].process.take() else {
             return;

@@ -31,7 +31,7 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// Event counts by kind.
     pub counts: BTreeMap<&'static str, u64>,
-    /// Every fault, step and transaction.
+    /// A log with one line per injected fault, reconciliation step and store transaction.
     pub trace: Vec<String>,
 }
 

@@ -30,11 +30,12 @@ pub(crate) struct Host {
     pub(crate) process: Option<Process>,
     /// The host's container records and images. The daemon clears recorded failures at startup.
     pub(crate) local: LocalState,
-    /// Running containers.
+    /// IDs of the containers running on this host.
     pub(crate) running: BTreeSet<String>,
     /// Containers waiting for the cluster's confirmation to restart after a reboot.
     pub(crate) waiting: BTreeSet<String>,
-    /// Fencing deadlines of at-most-once containers, on the host's own clock.
+    /// When each container that must never run on two hosts is killed unless the host renews its lease, on
+    /// the host's own clock.
     pub(crate) deadlines: BTreeMap<String, Duration>,
     /// The previous daemon's last cluster state, used to find the containers pinned to this host.
     pub(crate) last_state: Rc<State>,
@@ -45,7 +46,7 @@ pub(crate) struct Host {
     pub(crate) partitioned_until: u64,
     /// The host's watch stalls until this time, while its requests still get through.
     pub(crate) watch_stalled_until: u64,
-    /// The engine fails to fetch, create and start until this time.
+    /// Until this time, the host's engine fails to fetch images and to create or start containers.
     pub(crate) broken_until: u64,
 }
 
@@ -69,7 +70,7 @@ pub(crate) enum Event {
     Wake(usize, u64, DaemonEvent),
     Arrive(Rc<Message>, bool),
     Boot(usize),
-    /// A host's keeper checks its fencing deadlines.
+    /// The keeper (container shim) on this host kills any container whose fencing deadline has passed.
     Deadline(usize),
     Load,
     Poll(String),
@@ -90,7 +91,7 @@ pub(crate) struct World {
     /// The store has no quorum before this time.
     pub(crate) quorum_at: u64,
     pub(crate) hosts: Vec<Host>,
-    /// Client expectations by container ID.
+    /// The state that clients expect each container to be in, by container ID.
     pub(crate) expectations: BTreeMap<String, Expectation>,
     /// The cluster has converged, so any write is a violation.
     pub(crate) is_quiet: bool,
@@ -111,7 +112,8 @@ impl World {
     pub(crate) fn new(options: Options) -> Self {
         let mut rng = Rng::with_seed(options.seed);
         let count = if options.is_large { 1_000 } else { rng.usize(3..=12) };
-        // In a third of the runs, hosts run a version without handover support.
+        // In a third of the runs, simulate an older Berth version that cannot hand a container over to
+        // another host in a planned move.
         let fact = (options.seed % 3 != 2).then(|| (berth_scheduler::HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned()));
         let hosts = (0..count).map(|number| Host {
             document: HostDocument {
@@ -218,7 +220,7 @@ impl World {
         }
     }
 
-    /// Cluster time passes only while there is a quorum.
+    /// Advances the simulated time and expires keys. The store's TTL clock advances only while there is a quorum.
     fn advance_time(&mut self, time: u64) {
         self.keyspace.time += time.saturating_sub(self.now.max(self.quorum_at));
         self.now = time;

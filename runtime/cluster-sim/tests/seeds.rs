@@ -76,8 +76,9 @@ fn small_clusters_keep_the_invariants() {
     }
 }
 
-/// Regression seeds. First: a group's target host is lost after taking one of two containers. Second: a
-/// handover waits for a host that shut down gracefully. The rest: a backup is restored just after a handover.
+/// Regression seeds. In the first, the target host is lost after only one of two colocated containers has
+/// moved to it. In the second, a container's move waits for a host that shut down gracefully. In the rest, a
+/// backup is restored just after a move.
 #[test]
 fn rare_seeds_keep_the_invariants() {
     for seed in [5_162, 9_701, 2_107, 2_784, 4_107] {
@@ -91,7 +92,8 @@ fn large_clusters_keep_the_invariants() {
     assert!(counts["fail-overs"] > 0);
 }
 
-/// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
+/// Seeds known to expose each injected bug, which are tried first. If a simulator change invalidates one, the
+/// test searches for another and prints it.
 const KNOWN_SEEDS: [(InjectedBug, u64); 6] = [
     (InjectedBug::OwnLease, 75),
     (InjectedBug::Leases, 317),

@@ -47,7 +47,8 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of containers processed concurrently.
 const MAX_CONCURRENT_STEPS: usize = 256;
 
-/// The agent's state, which the router and the heartbeat read too.
+/// State of the agent that manages this host's cluster containers. The API request router and the heartbeat
+/// task also read it.
 #[derive(Debug)]
 pub(crate) struct AgentState {
     pub(crate) identity: Arc<Identity>,
@@ -60,9 +61,11 @@ pub(crate) struct AgentState {
     /// Short IDs of the containers registered in the store; `None` until known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
     pub(crate) fetching: ImageFetches,
-    /// See [`berth_scheduler::HostFaults::strays`].
+    /// IDs of containers assigned to this host that collide with non-cluster containers, which the host kept
+    /// when it once left the cluster.
     pub(crate) strays: watch::Sender<BTreeSet<String>>,
-    /// Serializes network creation, because a group's containers need the same network simultaneously.
+    /// Serializes network creation, because containers that move here together may try to create the same
+    /// network at once.
     network_lock: tokio::sync::Mutex<()>,
     /// Resources reserved by local (non-cluster) containers.
     reserved: Mutex<Reserved>,
@@ -105,10 +108,11 @@ impl AgentState {
 /// The result of a reconciliation step.
 #[derive(Debug, Default)]
 struct StepOutcome {
-    /// The engine may have changed the container.
+    /// The step may have changed the container in the engine, so it must be inspected again.
     is_touched: bool,
     failure: Option<Failure>,
-    /// The index of the placement, after a start or a stop that succeeded.
+    /// Set after a successful start or stop: the store index of the host assignment (placement) that the step
+    /// was executed for.
     completed: Option<u64>,
     warnings: Vec<String>,
 }
@@ -154,7 +158,8 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 if busy.len() < MAX_CONCURRENT_STEPS && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
                     warn_if_missing(&agent, &id, &container);
-                    // After a partition, the watch replays placements that are long outdated.
+                    // Postpone a start unless the container certainly has not failed over to another host:
+                    // after a network partition, the watch replays outdated host assignments.
                     let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
                         working.spawn(postpone())
                     } else {
@@ -286,8 +291,8 @@ fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
     }
 }
 
-/// Clears the restore marker only once all volumes are reported: after that, other hosts trust this host's
-/// volume list while it is down.
+/// Confirms that this host has caught up after a backup restore, but only once its stored status lists all
+/// its volumes: from then on, other hosts rely on that list while this host is down.
 async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepOutcome {
     let names = agent.engines.local().volume_names().await;
     let view = agent.store.snapshot();
@@ -310,17 +315,19 @@ async fn try_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>
     false
 }
 
-/// Whether this host has removed an evicted instance. A later instance here would be registered under the same keys.
+/// Whether the container was evicted from this host and its local record is already gone. A newer instance on
+/// this host would have a record, and would use the same service registration keys.
 fn is_evicted(agent: &AgentState, id: &str) -> bool {
     agent.store.snapshot().eviction(&agent.identity.id, id).is_some() && agent.records.get(id).is_none()
 }
 
-/// Commits a transaction. If `releases` is set, it lets another host register the container, so this host
-/// must deregister it first.
+/// Commits a transaction for a container. `releases` means that the transaction lets another host register
+/// the container for service discovery, so this host waits for its own registration to be removed first.
 async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID_LEN).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
-    // A local (non-cluster) container can have the same ID, and stays registered.
+    // Do not wait for deregistration if a local (non-cluster) container has the same ID, since that one stays
+    // registered.
     let is_stray = agent.strays.borrow().contains(id);
     if releases && !is_stray && timeout(RETRY_INTERVAL, gone).await.is_err() {
         return StepOutcome::default();

@@ -99,7 +99,8 @@ fn json_response(document: &impl Serialize) -> ApiResult {
     serde_json::to_string(document).map_err(|error| ClusterError::internal("writing a response", &error))
 }
 
-/// Docker's clients do not always send a content type, so axum's `Json` would refuse them.
+/// Parses a JSON request body. Axum's `Json` extractor is not used because it requires a content type, which
+/// Docker clients do not always send.
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
     serde_json::from_slice(body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }

@@ -75,14 +75,14 @@ pub struct ClusterSettings {
     pub facts: BTreeMap<String, String>,
     /// The engine's bridge interface, whose address is never advertised to other hosts.
     pub bridge: String,
-    /// How long a store member may be down before a gateway replaces it.
+    /// How long a store member may be down before a non-member host (gateway) is promoted to replace it.
     pub replace_member_after: Duration,
 }
 
 /// The components of a host that has joined a cluster. Each task gets only those that it uses.
 #[derive(Debug)]
 pub(crate) struct JoinedHost {
-    /// This gateway's last attempt to become a store member, if it failed.
+    /// This host's last attempt to be promoted from gateway (store proxy) to Raft member, if it failed.
     promotion: watch::Sender<Option<FailedPromotion>>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
@@ -132,7 +132,7 @@ pub struct Cluster {
     /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
     running: Mutex<Option<ClusterTasks>>,
-    /// See [`crate::MemberSettings::odd_voters`].
+    /// Whether the store keeps the number of Raft voters odd. See [`crate::MemberSettings::odd_voters`].
     odd_voters: Arc<AtomicBool>,
     deadlines: watch::Sender<Deadlines>,
     this: Weak<Cluster>,
@@ -177,7 +177,8 @@ impl Cluster {
         }
     }
 
-    /// Settings for registering containers; `None` outside a cluster.
+    /// Settings for registering this host's containers in the cluster's store for service discovery. `None`
+    /// outside a cluster.
     #[must_use]
     pub fn registration_settings(&self) -> Option<ClusterRegistration> {
         let joined = self.joined().filter(|joined| !joined.identity.is_duplicate());
@@ -211,7 +212,7 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.is_moving_or_starting(id))
     }
 
-    /// Whether a move has started stopping this container.
+    /// Whether this container is being stopped in order to move to another host.
     #[must_use]
     pub fn is_stopping_for_move(&self, id: &str) -> bool {
         self.joined()
@@ -232,7 +233,8 @@ impl Cluster {
         }
     }
 
-    /// The fencing deadline of an at-most-once container: the time since boot at which it must be killed.
+    /// For a container that must never run on two hosts at once, the time since boot at which it must be
+    /// killed unless this host renews its lease.
     #[must_use]
     pub fn fencing_deadline(&self, id: &str) -> Option<Duration> {
         self.joined()?.agent.deadline(id)
@@ -244,8 +246,9 @@ impl Cluster {
         self.deadlines.subscribe()
     }
 
-    /// Resumes cluster membership after a restart, as the host itself or as a [duplicate](is_duplicate). The
-    /// store must already run in its role.
+    /// Resumes cluster membership after a daemon restart, either normally or as a [clone of another
+    /// host](is_duplicate). The caller must already have started the local store in the role saved for this
+    /// host.
     ///
     /// # Errors
     /// Fails if a port is in use or a file is missing.

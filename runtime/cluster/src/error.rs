@@ -37,7 +37,7 @@ impl ClusterError {
         Self::BadRequest(message.into())
     }
 
-    /// [`Self::Unavailable`].
+    /// Creates a [`Self::Unavailable`] error, for a request that may succeed later.
     #[must_use]
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::Unavailable(message.into())

@@ -96,7 +96,7 @@ impl Identity {
     pub(crate) fn host_record(&self) -> HostDocument {
         let own = self.local_config();
         HostDocument {
-            // Includes any numeric suffix added at admission.
+            // Use the host name assigned on joining, which has a numeric suffix if the requested name was taken.
             name: own.name.clone(),
             is_member: own.is_member,
             since: own.since,
@@ -130,7 +130,7 @@ impl Identity {
     }
 }
 
-/// 128 random bits in hexadecimal digits.
+/// Generates a random 128-bit ID as a hex string.
 pub(crate) fn random_id() -> Result<String, ClusterError> {
     let mut bytes = [0_u8; 16];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())

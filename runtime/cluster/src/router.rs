@@ -327,7 +327,8 @@ impl Router {
         }
     }
 
-    /// Whether this host has held its lease continuously since the state in its view.
+    /// Whether this host has held its lease ever since its cached cluster state was current, so that none of
+    /// its containers can have failed over unnoticed.
     fn has_held_lease_continuously(&self) -> bool {
         self.agent.fencing.rules_out_failover(&self.store.snapshot())
     }
@@ -340,7 +341,7 @@ impl Router {
 
     fn hosts(&self) -> Vec<Arc<HostDocument>> {
         let mut hosts = self.store.view.borrow().hosts.clone();
-        // The view may not have synced yet.
+        // Always include this host, even if the cluster state has not been loaded yet.
         if !hosts.contains_key(&self.identity.id) {
             hosts.insert(self.identity.id.clone(), Arc::new(self.identity.host_record()));
         }

@@ -57,7 +57,8 @@ async fn write_all(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) ->
             );
         }
         if outcomes.last() == Some(&CommitOutcome::Unknown) {
-            // The store is unavailable; the next term decides again.
+            // The store is unavailable, so drop the remaining writes. The scheduler decides again in its next
+            // leadership term.
             break;
         }
         let store = Arc::clone(store);

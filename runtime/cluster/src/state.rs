@@ -1,4 +1,4 @@
-//! Access to the cluster state in the store: write clients, and a local view kept current by a watch.
+//! Access to the cluster state in the store: clients for writing, and a local cache (the view) kept current by a watch.
 
 pub(crate) mod commit;
 pub(crate) mod view;
@@ -34,7 +34,7 @@ pub(crate) struct ClusterStore {
 }
 
 impl ClusterStore {
-    /// Creates the store handle and the watch task that keeps its view current.
+    /// Creates the store handle and the watch task that keeps the cached cluster state current.
     pub(crate) fn new(client: EtcdClient) -> (Self, impl Future<Output = ()> + Send + use<>) {
         let (views, view) = watch::channel(Arc::default());
         let watch_task = view::watch_cluster(client.clone().keeping_connections(), views);
@@ -74,8 +74,9 @@ impl ClusterStore {
         }
     }
 
-    /// Fails on a partitioned host, which cannot resolve names across the cluster. Unless it has held its
-    /// lease throughout (`had_lease`), also waits for the view to catch up.
+    /// Fails if this host cannot reach a quorum, since it then cannot resolve names across the cluster.
+    /// Unless it has held its lease continuously (`had_lease`), also waits for the cached cluster state to
+    /// catch up.
     pub(crate) async fn require_majority(&self, kind: &str, name: &str, had_lease: bool) -> Result<(), ClusterError> {
         self.until_synced().await;
         self.require_synced()?;
@@ -83,7 +84,7 @@ impl ClusterStore {
             if had_lease && self.has_majority_now().await {
                 return;
             }
-            // The partition may heal now, in which case the view must catch up.
+            // If a network partition heals during this wait, the cached cluster state is stale and must catch up first.
             self.catch_up_fully().await;
         };
         tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
@@ -128,13 +129,13 @@ impl ClusterStore {
             .is_ok()
             && self.has_host(id).await.unwrap_or(false)
         {
-            // The host has just joined and is not in the view yet.
+            // The host has just joined and is not in the cached cluster state yet.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Waits until the view has caught up with a quorum read of a container. A partitioned host's view does
-    /// not advance.
+    /// Waits until the cached cluster state is as recent as a quorum read of this container. Keeps waiting
+    /// while this host is partitioned.
     pub(crate) async fn catch_up(&self, id: &str) {
         let call = KeysCall::get(&keys::document_key("containers", id), false, false, true);
         loop {
@@ -158,7 +159,7 @@ impl ClusterStore {
         }
     }
 
-    /// Returns when the view has every document that a quorum read finds now.
+    /// Waits until the cached cluster state includes every record that a quorum read finds now.
     pub(crate) async fn catch_up_fully(&self) {
         loop {
             if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_modified_index(&self.client)).await
@@ -173,7 +174,8 @@ impl ClusterStore {
         }
     }
 
-    /// Waits until `find` returns a value for the view. Returns `None` after `limit` or if the host leaves.
+    /// Waits until `find` returns a value for the cached cluster state. Returns `None` after `limit` or if
+    /// this host leaves the cluster.
     pub(crate) async fn wait_for_view<T>(
         &self,
         limit: Duration,
@@ -196,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// The result of `has_host` with an empty view, and a store that gives this response.
+    /// Runs `has_host` with an empty cache against a fake store that sends the given response.
     async fn has_host_with(status: u16, body: &'static str) -> Option<bool> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));

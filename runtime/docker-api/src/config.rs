@@ -55,9 +55,9 @@ pub trait ClusterBackend: Debug + Send + Sync {
 /// TCP listeners of the API. TLS is mandatory, because API access is equivalent to root on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TcpConfig {
-    /// Where to listen.
+    /// TCP addresses to listen on.
     pub listen: Vec<SocketAddr>,
-    /// The certificates.
+    /// Certificate and key files for mutual TLS.
     pub tls: TlsFiles,
 }
 
@@ -81,11 +81,11 @@ impl TlsFiles {
     }
 }
 
-/// The user and group that the front process runs as.
+/// The user and group of the unprivileged front process, which terminates TLS and HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrontUser {
-    /// UID; never 0.
+    /// UID of the unprivileged HTTP front process; never root.
     pub user: u32,
-    /// GID; never 0.
+    /// GID of the unprivileged HTTP front process; never root.
     pub group: u32,
 }

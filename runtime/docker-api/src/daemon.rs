@@ -25,7 +25,7 @@ pub struct Daemon {
     api: Arc<Api>,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
-    /// Becomes true if the front process exits unexpectedly.
+    /// Becomes true if the unprivileged front process, which accepts API connections, exits unexpectedly.
     front_lost: watch::Receiver<bool>,
     socket: JoinHandle<SocketFile>,
     tcp_addrs: Vec<SocketAddr>,
@@ -35,7 +35,7 @@ impl Daemon {
     /// Binds the socket and ports, starts the engine and serves the API.
     ///
     /// # Errors
-    /// Names the resource that is missing, in use or unreadable. Nothing is left running on error.
+    /// Fails with an error naming the resource that is missing, in use or unreadable. Nothing is left running on error.
     pub fn start(config: ApiConfig, engine: EngineConfig) -> BoxFuture<'static, Result<Self, DaemonError>> {
         // Boxed because an `async fn` is compiled in every crate that awaits it, and this one pulls in the whole API.
         Box::pin(Self::open(config, engine))

@@ -47,7 +47,7 @@ pub enum DaemonError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The front process cannot be started.
+    /// The unprivileged front process, which terminates TLS and HTTP, cannot be started.
     #[error("front process")]
     Front(#[source] io::Error),
 }

@@ -30,13 +30,13 @@ pub(crate) enum FilterError {
     /// An invalid exit code.
     #[error("strconv.Atoi: parsing {0:?}: invalid syntax")]
     Code(String),
-    /// An invalid star count.
+    /// The value of the `stars` filter of `docker search` is not a number.
     #[error("Invalid filter 'stars={0}'")]
     Stars(String),
     /// An invalid port or port range.
     #[error("error while looking up for {key} {value}: {reason}")]
     Port {
-        /// `publish` or `expose`.
+        /// The filter name: `publish` or `expose`.
         key: &'static str,
         /// The filter value as given.
         value: String,

@@ -74,7 +74,8 @@ pub(crate) struct Api {
     pub(crate) engine: EngineHandle,
     buildkit: BuildKit,
     identity: DaemonInfo,
-    /// Limits attached clients, whose upgraded connections the listener no longer counts.
+    /// Limits the number of attached clients. Needed because upgraded connections no longer count towards the
+    /// listener's connection limit.
     attach_permits: Arc<Semaphore>,
     /// Limits concurrent archive uploads and downloads.
     transfers: TransferSlots,

@@ -61,7 +61,8 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How long to retry binding: the front process of a killed engine holds the listeners until it is killed too or exits.
+/// How long to retry binding. After an engine is killed, its child process that accepts API connections holds
+/// the listeners until it exits too.
 const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -231,7 +232,7 @@ struct ServerContext<A> {
     service: A,
     permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
-    /// The channel closes when the last connection drops its sender.
+    /// Each connection holds a clone of this sender, so that shutdown can wait for the channel to close.
     _alive: mpsc::Sender<()>,
 }
 
@@ -314,7 +315,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
                     let _permit = server_context.permits.acquire().await;
                     serve_connection(stream, disconnect, &server_context).await;
                 }
-                // Port probes do not deserve a warning.
+                // Log connections that never start TLS, such as port probes, only at debug level.
                 Err(refused @ HandshakeError::NoTls(TlsAcceptError::Io(_))) => {
                     tracing::debug!(%client, %refused, "no TLS")
                 }

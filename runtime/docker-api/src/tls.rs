@@ -34,7 +34,7 @@ pub(crate) enum HandshakeError {
 /// another process. A reload affects only new connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
-    /// `None` if another process watches the files.
+    /// The certificate files to watch for changes; `None` if another process watches them.
     files: Option<TlsFiles>,
     config: Arc<Reload<Arc<ServerConfig>>>,
 }

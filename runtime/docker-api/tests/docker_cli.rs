@@ -1,6 +1,6 @@
 //! Runs common commands of the stock docker CLI against an in-process engine on a real host.
 //!
-//! The test has its own `main` because the engine re-executes this binary as the keeper.
+//! The test has its own `main` because the engine re-executes this binary as the keeper (container shim).
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -300,7 +300,7 @@ async fn check_container_survives_engine_restart() -> Result<(), tokio::task::Jo
         .expect("the engine stops");
     let engine = env.start().await;
     let mut registrations = engine.engine().registrations();
-    // The event loop publishes the registrations as soon as it starts.
+    // The restarted engine publishes its containers' service discovery registrations as soon as it starts.
     let registered = tokio::time::timeout(TIMEOUT, registrations.wait_for(|all| !all.is_empty()))
         .await
         .map(|all| all.expect("the engine runs").len());

@@ -11,7 +11,8 @@ use rustix::net::{
 };
 use rustix::process::Pid;
 
-/// Maximum descriptors per message: gate, plan, rootfs, network namespace and user namespace.
+/// Maximum file descriptors per message. A start request needs five: the network-ready pipe, launch plan,
+/// rootfs, network namespace and user namespace.
 const MAX_DESCRIPTORS: usize = 5;
 
 /// Sends one message.
@@ -48,7 +49,7 @@ pub(crate) fn receive(
 /// A received message with its ancillary data.
 #[derive(Debug)]
 pub(crate) struct ReceivedMessage {
-    /// In bytes; 0 means that the peer closed the connection.
+    /// Message length in bytes; 0 means that the peer closed the connection.
     pub(crate) length: usize,
     /// The sender's PID, if the socket has `SO_PASSCRED` set.
     pub(crate) sender: Option<Pid>,

@@ -55,7 +55,7 @@ pub fn close_inherited_fds() -> io::Result<()> {
 pub fn drop_privileges(user: u32, group: u32, files: u64) -> io::Result<()> {
     isolate_from_host()?;
     set_rlimits(files)?;
-    // These calls need capabilities, so they come first.
+    // Drop the bounding set and switch user before clearing the capabilities, because those calls need them.
     for capability in 0..CAPABILITY_BITS {
         match sys::drop_bounding_capability(capability) {
             Err(Errno::INVAL) => break,
@@ -105,7 +105,7 @@ fn isolate_from_host() -> io::Result<()> {
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change(c"/", private)?;
     let root = empty_root()?;
-    // Mount it over `/`, so that no host directory is needed as a mount point.
+    // Mount the empty tmpfs over `/`, so that no host directory is needed as a mount point.
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(&root, c"", rustix::fs::CWD, c"/", flags)?;
     rustix::process::fchdir(&root)?;

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use crate::netlink;
 
-/// Longer than every conntrack idle timeout except that of established TCP connections, whose packets the
-/// address's new owner rejects.
+/// How long a released address may still have conntrack entries. Exceeds every conntrack idle timeout except
+/// that of established TCP connections, which are harmless because the address's new owner rejects their
+/// packets.
 const FLOW_RETENTION: Duration = Duration::from_secs(600);
 
-/// From this size on, expired entries are pruned whenever the count reaches a power of two.
+/// Once this many released addresses are tracked, expired ones are pruned whenever the count reaches a power of two.
 const PRUNE_THRESHOLD: usize = 1_024;
 
 /// Recently released addresses and their release times. Bounded by the size of the subnets.

@@ -9,8 +9,8 @@ use berth_plan::{DeviceKind, DeviceRequest, DeviceRule, ResolvedDevice};
 
 use crate::error::ExecError;
 
-/// Maximum devices per container; any more are skipped. Each device adds setup steps to the stage, whose step
-/// count is limited.
+/// Maximum devices per container; any more are skipped. Each device adds container setup steps, and the
+/// number of steps is limited.
 const MAX_DEVICES: usize = 400;
 
 /// Maximum directory depth under `/dev`. Symlinks cannot cause loops, since only the top-level path is followed.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::keeper::START_TIMEOUT;
 use crate::netlink::NetworkError;
 
-/// A failure of the container host or of its keeper.
+/// A failure on the container host or in the keeper (container shim).
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
     /// A system call failed.
@@ -21,16 +21,16 @@ pub enum ExecError {
     /// A host networking operation failed.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// The keeper's run directory is accessible to other users.
+    /// The run directory, which holds the socket of the keeper (container shim), is accessible to other users.
     #[error("directory {} must be owned by this user and inaccessible to other users", .path.display())]
     RunDirectory {
-        /// The directory.
+        /// Path of the run directory.
         path: PathBuf,
     },
     /// A device requested for a container cannot be used.
     #[error("error gathering device information while adding custom device {path:?}")]
     Device {
-        /// The device.
+        /// The device's path on the host.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
@@ -45,66 +45,66 @@ pub enum ExecError {
         /// The required propagation type.
         wanted: &'static str,
     },
-    /// Another user's process is listening on the keeper's socket.
+    /// Another user's process is listening on the socket of the keeper (container shim).
     #[error("the process listening on socket {} belongs to another user", .path.display())]
     ForeignKeeper {
-        /// The socket.
+        /// Path of the socket.
         path: PathBuf,
     },
-    /// The running keeper is too old to support container kill deadlines.
+    /// The running keeper (container shim) is too old to kill containers at their fencing deadline.
     #[error(
         "this host's keeper is from an earlier build and cannot enforce the container's kill deadline: stop \
          berth with all its containers once"
     )]
     KeeperWithoutDeadlines,
-    /// A keeper from another release is running and still has containers.
+    /// A keeper (container shim) from another release is running and still has containers.
     #[error("the running keeper speaks protocol {found}, not {wanted}")]
     KeeperVersion {
-        /// The keeper's protocol version.
+        /// The protocol version of the running keeper (container shim).
         found: u32,
         /// This executable's protocol version.
         wanted: u32,
     },
-    /// The keeper connection was closed or could not be established.
+    /// The connection to the keeper (container shim) was closed or could not be established.
     #[error("the keeper is gone")]
     KeeperGone,
-    /// Another daemon has taken the keeper over.
+    /// Another daemon has connected to the keeper (container shim), replacing this daemon's connection.
     #[error("another daemon has taken over the keeper")]
     Replaced,
-    /// The keeper did not respond in time.
+    /// The keeper (container shim) did not respond in time.
     #[error("the keeper did not respond within {seconds} seconds")]
     Timeout {
         /// The timeout in seconds.
         seconds: u64,
     },
-    /// The keeper's response could not be decoded.
+    /// A response from the keeper (container shim) could not be decoded.
     #[error("malformed response from the keeper")]
     Malformed,
     /// The container is not running.
     #[error("container {id:?} is not running")]
     NotRunning {
-        /// The container.
+        /// The container ID.
         id: String,
     },
     /// The container was started without a terminal.
     #[error("container {id:?} has no terminal")]
     NoTerminal {
-        /// The container.
+        /// The container ID.
         id: String,
     },
-    /// The keeper has reached its limit of attached clients.
+    /// The keeper (container shim) has reached its limit of clients attached to containers' stdio.
     #[error("too many clients are attached")]
     TooManyClients,
     /// A procfs, sysfs or cgroup file could not be parsed.
     #[error("cannot parse {}", .path.display())]
     Parse {
-        /// The file.
+        /// Path of the file that could not be parsed.
         path: PathBuf,
     },
     /// The kernel lacks a feature that containers require.
     #[error("the kernel lacks {what}")]
     Kernel {
-        /// The system call or file system.
+        /// Name of the missing system call or file system.
         what: &'static str,
     },
     /// A cgroup did not freeze in time; its processes keep running.
@@ -163,7 +163,7 @@ pub enum LaunchError {
     /// A host-side setup step failed.
     #[error("{step}")]
     Host {
-        /// The step.
+        /// Description of the host setup step that failed.
         step: String,
         /// The underlying error.
         source: ExecError,
@@ -171,7 +171,7 @@ pub enum LaunchError {
     /// A setup step inside the container failed.
     #[error("{step}")]
     Stage {
-        /// The step.
+        /// Description of the container setup step that failed.
         step: String,
         /// The OS error.
         source: io::Error,
@@ -182,7 +182,7 @@ pub enum LaunchError {
     /// The launch plan is invalid.
     #[error("{step}: {reason}")]
     Malformed {
-        /// The step, or the whole plan.
+        /// Description of the invalid part: one setup step or the whole launch plan.
         step: String,
         /// Why the step or plan is invalid.
         reason: String,
@@ -194,7 +194,7 @@ pub enum LaunchError {
     /// disk should exceed.
     #[error("the process did not start within {} s", START_TIMEOUT.as_secs())]
     StartTimeout,
-    /// The keeper failed.
+    /// A request to the keeper (container shim) failed.
     #[error(transparent)]
     Keeper(#[from] ExecError),
 }

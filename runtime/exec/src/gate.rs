@@ -1,5 +1,5 @@
-//! A pipe that blocks the stage until the container's network interface is ready. The stage sets up the
-//! container while the engine attaches the interface to the bridge, which gets slower as the bridge gains
+//! A pipe that blocks the container setup process until the container's network interface is ready. This lets
+//! the setup run while the engine attaches the interface to the bridge, which gets slower as the bridge gains
 //! ports.
 
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -7,11 +7,13 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 
-/// The engine's (write) end of the pipe. If it is dropped unused, for example when the engine dies, the stage fails.
+/// The engine's (write) end of the network-ready pipe. If it is dropped unused, for example when the engine
+/// dies, the container's start fails.
 #[derive(Debug)]
 pub(crate) struct GateOpener(OwnedFd);
 
-/// Creates the pipe. Returns the read end, on which the stage blocks, and the handle that unblocks it.
+/// Creates the network-ready pipe. Returns the read end, on which the container setup process blocks, and the
+/// handle that unblocks it.
 pub(crate) fn new() -> Result<(OwnedFd, GateOpener), Errno> {
     let (gate, opener) = pipe_with(PipeFlags::CLOEXEC)?;
     Ok((gate, GateOpener(opener)))

@@ -58,7 +58,7 @@ pub(crate) struct StepFailure {
 /// Runs the host setup steps. The network is created in parallel, unless the caller has already started creating it.
 ///
 /// # Errors
-/// The step that failed; nothing is undone.
+/// Returns the setup step that failed. Earlier steps are not undone.
 pub(crate) fn run_steps(
     steps: &[HostStep],
     table: &PublishedPorts,

@@ -143,8 +143,9 @@ fn cpus_with_thermal_throttle() -> Vec<u32> {
     found
 }
 
-/// Whether a cgroup controller has a control file. On v2 the root has no such files and there may be no child
-/// cgroup yet, so only the controller is checked: every kernel that has it also has the file.
+/// Whether a cgroup controller has the given control file. On cgroup v2, only checks that the controller
+/// exists, which implies the file: the root cgroup has no such files, and there may be no child cgroup to
+/// inspect yet.
 fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool {
     match layout {
         CgroupLayout::V1 { hierarchies } => hierarchies
@@ -157,7 +158,7 @@ fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool
 
 /// Returns the cgroup version and mount points.
 pub(crate) fn cgroup_layout() -> Result<CgroupLayout, ExecError> {
-    // Cached, because the mount table grows with each container.
+    // Cache the cgroup layout, because reading the mount table gets slower with each container.
     static LAYOUT: std::sync::OnceLock<CgroupLayout> = std::sync::OnceLock::new();
     match LAYOUT.get() {
         Some(layout) => Ok(layout.clone()),

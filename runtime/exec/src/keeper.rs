@@ -41,20 +41,20 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes read from one stream before moving on to the next container.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-/// Maximum logs of removed containers kept open until there is disk space for their dropped-lines notice. At
-/// the limit, the newest entry is replaced.
+/// Maximum number of removed containers' logs kept open until there is disk space to write a notice that
+/// lines were dropped. At the limit, the newest entry is replaced.
 const MAX_PENDING_LOGS: usize = 1024;
 
 /// The name shown by `ps`.
 pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 
-/// Makes the keeper the OOM killer's last choice. Has no effect without permission to lower the score.
+/// Makes the keeper (container shim) the OOM killer's last choice. Has no effect without permission to lower the score.
 const OOM_SCORE_ADJ: &str = "-999";
 
-/// The exit code of a process that was not started as a keeper.
+/// Lowest exit code of a keeper (container shim) that fails. It exits with the errno, raised to at least this value.
 const MIN_FAILURE_EXIT_CODE: i32 = 2;
 
-/// The keeper's state.
+/// State of the keeper, the shim process that supervises all containers.
 #[derive(Debug)]
 struct Keeper {
     poller: Poller,
@@ -63,13 +63,13 @@ struct Keeper {
     containers: BTreeMap<String, Container>,
     clients: BTreeMap<u64, Client>,
     next_client: u64,
-    /// Intermediate processes that have forked their successor and still need to be reaped.
+    /// Intermediate setup processes that have forked the actual container process and still need to be reaped.
     helpers: BTreeMap<u64, WatchedFd>,
     next_helper: u64,
     orphan_groups: OrphanGroups,
-    /// Logs of removed containers whose dropped-lines notice is waiting for disk space.
+    /// Logs of removed containers, kept open until there is disk space to write a notice that lines were dropped.
     pending_logs: Vec<LogFile>,
-    /// Whether any deadline is pending.
+    /// Whether any timeout or retry is pending, so that the event loop must wake up periodically.
     has_deadlines: bool,
     /// Whether to exit once the last container has exited.
     shutting_down: bool,
@@ -82,7 +82,7 @@ struct Keeper {
 /// Runs the keeper; stdin is its listening socket. Exits when the daemon requests it, or when the daemon has
 /// disconnected and no containers remain.
 pub fn run() -> ! {
-    // The keeper has re-executed itself to run as a stage.
+    // These arguments mean that the keeper re-executed its binary to act as a container setup process.
     if let Some(open_files) = reexec::parse_stage_args(std::env::args().skip(2)) {
         reexec::run(open_files);
     }
@@ -104,7 +104,7 @@ fn set_up() -> Result<Keeper, Errno> {
     rustix::stdio::dup2_stdin(&null)?;
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
-    // Reserve the descriptor number that stages use for their report pipe. It is never closed.
+    // Reserve the descriptor number on which container setup processes report their status. It is never closed.
     sys::dup_to(null.as_fd(), REPORT_FD)?;
     if std::os::fd::AsRawFd::as_raw_fd(&null) == REPORT_FD {
         let _ = std::os::fd::IntoRawFd::into_raw_fd(null);
@@ -224,7 +224,8 @@ impl Keeper {
         self.has_deadlines = has_deadlines;
     }
 
-    /// Retries writing dropped-lines notices to the logs. Returns true while any is still pending.
+    /// Retries writing the notice that lines were dropped to each affected container log. Returns true while
+    /// any notice is still unwritten.
     fn retry_loss_notices(&mut self, now: Instant) -> bool {
         self.pending_logs.retain_mut(|log| !log.retry_loss_notice(now));
         let mut pending = !self.pending_logs.is_empty();
@@ -232,8 +233,8 @@ impl Keeper {
             .containers
             .values_mut()
             .filter_map(|container| container.log.as_mut())
-            // Avoid mutating the other logs: after each `clone`, the first write to a page causes a
-            // copy-on-write fault.
+            // Only touch logs that have lost lines: after each `clone`, the first write to a memory page
+            // causes a copy-on-write fault.
             .filter(|log| log.has_unreported_loss())
         {
             pending |= !log.retry_loss_notice(now);
@@ -241,7 +242,7 @@ impl Keeper {
         pending
     }
 
-    /// Removes a container, keeping its log if a dropped-lines notice is pending.
+    /// Removes a container. Its log stays open if a notice about dropped lines still has to be written.
     fn remove_container(&mut self, id: &str) -> Option<Container> {
         let mut container = self.containers.remove(id)?;
         if let Some(log) = container.log.take().filter(LogFile::has_unreported_loss) {
@@ -254,7 +255,7 @@ impl Keeper {
 
     /// Handles a process exit: drains its output, then reports the exit to the daemon.
     fn on_process_exit(&mut self, id: &str) {
-        // Read the stage's report first, to know whether the process reached exec.
+        // First read the container setup process's status report, to know whether it reached exec.
         self.read_report(id);
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -263,7 +264,8 @@ impl Keeper {
             return;
         };
         if let Phase::Starting { .. } = container.phase {
-            // The report is complete, even if the intermediate process is still alive and holds the pipe open.
+            // The process has exited, so its setup report is complete. Do not wait for EOF: the intermediate
+            // process that forked it may still hold the pipe open.
             self.finish_start(id);
         }
         let Some(container) = self.containers.get_mut(id) else {
@@ -324,7 +326,7 @@ impl Keeper {
     fn container_states(&self) -> Vec<ContainerRecord> {
         let known = |(id, container): (&String, &Container)| {
             if container.forgotten {
-                // Omit a forgotten container, because its exit will not be reported.
+                // Omit a container for which the daemon sent `Forget`, because its exit will not be reported.
                 return None;
             }
             let exit = match &container.phase {

@@ -1,5 +1,5 @@
-//! Finds the keepers on this host. A keeper runs as long as its engine or any of its containers does, so this
-//! also reveals the engines. It works even if a keeper's socket file was deleted.
+//! Finds the keepers (container shims) on this host, even if their socket files were deleted. A keeper runs
+//! as long as its engine or any of its containers does, so this also reveals the other engines.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -22,8 +22,9 @@ pub(crate) const KEEPER_CGROUP: &str = "keeper";
 /// The suffix that procfs appends to the path of an unlinked file.
 const DELETED_SUFFIX: &str = " (deleted)";
 
-/// A real keeper has `CAP_SYS_ADMIN`. A container with this capability in the host's PID namespace could
-/// impersonate a keeper, but could also kill the engine.
+/// The `CAP_SYS_ADMIN` bit, which a process must have to be accepted as a keeper (container shim). A
+/// container with it in the host's PID namespace could impersonate a keeper, but is already privileged enough
+/// to kill the engine.
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 /// A running keeper process.

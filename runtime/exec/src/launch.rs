@@ -1,5 +1,5 @@
-//! The daemon's side of a container start: runs the plan's host steps, sends the rest to the keeper, and
-//! receives exit events.
+//! The daemon's side of a container start: runs the launch plan's host setup steps, sends the remaining steps
+//! to the keeper (container shim), and receives exit events.
 //!
 //! ```text
 //!   engine ── host steps ──► bridge, nftables, cgroups, ports     (undone here if anything fails)
@@ -57,7 +57,8 @@ use keeper_process::KeeperProcess;
 use network_repair::Bridges;
 pub use network_repair::NetworkRepairState;
 
-/// Capacity of the queue of exit events to the engine. When it is full, the keeper buffers further events.
+/// Capacity of the queue of exit events to the engine. When it is full, the keeper (container shim) buffers
+/// further events.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
 
 const SIGKILL: i32 = 9;
@@ -68,22 +69,25 @@ const NO_SIGNAL: i32 = 0;
 /// The paths and host resource names that an engine uses.
 #[derive(Debug, Clone)]
 pub struct HostConfig {
-    /// Directory of the keeper's socket. It must be owned by this user and inaccessible to others.
+    /// Directory for the socket of the keeper (container shim). It must be owned by this user and
+    /// inaccessible to others.
     pub run_dir: PathBuf,
-    /// The keeper's executable. When run as `EXECUTABLE __keeper` it must call [`crate::keeper::run`].
+    /// The executable of the keeper (container shim). When run as `EXECUTABLE __keeper` it must call
+    /// [`crate::keeper::run`].
     pub executable: PathBuf,
     /// The default bridge for containers.
     pub bridge: BridgeConfig,
-    /// The nftables table.
+    /// Name of the engine's nftables table.
     pub table: String,
     /// The engine's own directory in each cgroup hierarchy.
     pub cgroup_parent: String,
 }
 
-/// A container event from the keeper.
+/// A container event from the keeper (container shim).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeeperEvent {
-    /// The container has exited and its log is complete. The keeper retains the exit status until [`Launcher::forget_container`].
+    /// The container has exited and its log is complete. The keeper (container shim) retains the exit status
+    /// until [`Launcher::forget_container`].
     Exited {
         /// The container ID.
         id: String,
@@ -146,10 +150,10 @@ pub struct AttachStreams {
 /// requested; writes go to stdin.
 #[derive(Debug)]
 pub struct AttachedSocket {
-    /// A stream socket.
+    /// The Unix stream socket that carries the process's stdio.
     pub socket: OwnedFd,
-    /// Whether a slow reader blocks the process. If false, the keeper is an older one that disconnects a
-    /// reader after 10 seconds without progress.
+    /// Whether a slow reader blocks the process's output. False with an older keeper (container shim), which
+    /// instead disconnects a reader after 10 seconds without progress.
     pub has_backpressure: bool,
 }
 
@@ -175,7 +179,8 @@ pub struct Launcher {
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses recently released by exited containers.
     released_addresses: ReleasedAddresses,
-    /// The keeper is from an earlier release that does not wait for slow clients.
+    /// Whether the keeper (container shim) is from an earlier release, which disconnects slow attached
+    /// clients instead of waiting for them.
     keeper_lacks_backpressure: AtomicBool,
 }
 
@@ -241,7 +246,8 @@ impl Launcher {
         Ok((launcher, containers.into_iter().map(to_adopted_container).collect()))
     }
 
-    /// Whether no running keeper was found. The exit statuses of any earlier containers are then unknown.
+    /// Whether a new keeper (container shim) had to be started because none was running. The exit statuses of
+    /// any earlier containers are then unknown.
     #[must_use]
     pub fn has_new_keeper(&self) -> bool {
         lock(&self.keeper).is_new()
@@ -272,7 +278,7 @@ impl Launcher {
     /// the plan; it is discarded if it does not match.
     ///
     /// # Errors
-    /// Names the failed step and its cause. Completed steps are rolled back.
+    /// The error names the setup step that failed and its cause. Completed steps are rolled back.
     pub fn start(&self, plan: &Plan, root: Root, network: Option<PendingNetwork>) -> Result<Started, LaunchError> {
         self.start_with_deadline(plan, root, network, None)
     }
@@ -281,7 +287,8 @@ impl Launcher {
     /// [`crate::keeper::since_boot`] clock, even if the daemon dies.
     ///
     /// # Errors
-    /// Also fails if the deadline has passed or the keeper is too old to support deadlines.
+    /// As [`Launcher::start`], or if the deadline has passed or the keeper (container shim) is too old to
+    /// support deadlines.
     pub fn start_with_deadline(
         &self,
         plan: &Plan,
@@ -303,7 +310,8 @@ impl Launcher {
         } = self.prepare_host(plan, network)?;
         self.flush_stale_flows(rollback::addresses(&plan.host));
         let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
-        // Prefer the network error: the stage only knows that its interface never became ready.
+        // Prefer the network setup error: the container setup process can only report that its interface
+        // never became ready.
         let started = wait_for_network(network.as_mut(), plan).and(started);
         drop(network);
         drop(root);
@@ -360,8 +368,9 @@ impl Launcher {
         }
     }
 
-    /// Sends the plan to the keeper. Afterwards only the container holds the network and user namespaces. A
-    /// user namespace is only passed along with a network namespace.
+    /// Sends the launch plan to the keeper (container shim), which starts the process. Afterwards only the
+    /// container holds its network and user namespaces open. A user namespace is sent only together with a
+    /// network namespace.
     fn send_to_keeper(
         &self,
         plan: &Plan,
@@ -419,7 +428,7 @@ impl Launcher {
     /// Extends or clears the kill deadline set by [`Launcher::start_with_deadline`]. An earlier deadline has no effect.
     ///
     /// # Errors
-    /// When the keeper cannot be reached.
+    /// When the keeper (container shim) cannot be reached.
     pub fn extend_deadline(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
         let (id, connection) = (checked_id(id)?, self.connection()?);
         if !connection.features.deadlines {
@@ -447,20 +456,21 @@ impl Launcher {
     /// Disconnects the clients attached to a container that is being removed.
     ///
     /// # Errors
-    /// When the keeper cannot be reached.
+    /// When the keeper (container shim) cannot be reached.
     pub fn disconnect_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
-        // An older keeper would discard output that these clients have not read yet.
+        // Skip this with an older keeper (container shim), which would discard output that attached clients
+        // have not read yet.
         if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.forget_container(id)
     }
 
-    /// Discards a container's exit record. If the keeper does not know the container, disconnects the clients
-    /// waiting for it.
+    /// Discards a container's exit record. If the keeper (container shim) does not know the container,
+    /// disconnects the clients waiting for it.
     ///
     /// # Errors
-    /// When the keeper cannot be reached.
+    /// When the keeper (container shim) cannot be reached.
     pub fn forget_container(&self, id: &str) -> Result<(), ExecError> {
         let (response, _) = self.request(KeeperCommand::Forget { id: checked_id(id)? }, &[])?;
         expect_done(&response)
@@ -562,7 +572,7 @@ impl Launcher {
     /// directory adopts them. Otherwise they are killed and the keeper exits.
     ///
     /// # Errors
-    /// When the keeper does not exit.
+    /// When the keeper (container shim) does not exit.
     pub fn shutdown(&self, keep: bool) -> Result<(), ExecError> {
         let connection = Arc::clone(&lock(&self.connection));
         if keep {

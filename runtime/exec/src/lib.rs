@@ -1,8 +1,9 @@
-//! Executes container launch plans: the keeper, the stage, netlink, nftables and cgroups.
+//! Executes container launch plans: the keeper (container shim), the container setup process, netlink,
+//! nftables and cgroups.
 
 #![deny(unsafe_code)]
 
-// The daemon's API.
+// Modules that the daemon calls directly.
 mod apparmor;
 mod confine;
 mod devices;
@@ -34,7 +35,7 @@ mod channel;
 mod memfd;
 mod protocol;
 
-// The keeper, and the first process of a container.
+// The keeper (container shim) and the code that sets up a container's first process.
 mod in_root;
 pub mod init;
 pub mod keeper;

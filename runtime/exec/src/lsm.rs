@@ -19,7 +19,7 @@ pub(crate) struct LsmAttribute {
     /// Candidate files in the process's procfs directory.
     files: &'static [AttributeFile],
     value: Vec<u8>,
-    /// Succeed even if the kernel has none of the files.
+    /// Whether setting the attribute succeeds even if the kernel has none of its procfs files.
     optional: bool,
 }
 
@@ -73,7 +73,7 @@ impl LsmAttribute {
         for candidate in self.files {
             match candidate.open(stage) {
                 Err(Errno::NOENT) => {}
-                // Use a single write: a second one would set a new value.
+                // Write the whole value at once: the kernel treats each `write` as a separate value.
                 file => return write(file?.as_fd(), &self.value),
             }
         }

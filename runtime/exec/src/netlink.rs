@@ -45,7 +45,7 @@ const MAX_PREFIX_LEN: u8 = 30;
 /// The default MTU.
 const ETHERNET_MTU: u32 = 1500;
 
-/// Shorter prefixes are assumed to be a mistake.
+/// Shortest allowed prefix length of a bridge's subnet; a larger subnet is assumed to be a mistake.
 const MIN_PREFIX_LEN: u8 = 8;
 
 /// The transport protocol of a published port.

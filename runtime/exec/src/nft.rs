@@ -46,7 +46,7 @@ pub fn ensure_table(table: &str, bridge: &BridgeConfig) -> Result<(), NetworkErr
 /// A bridge network and its traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkConfig {
-    /// The bridge.
+    /// The network's bridge configuration.
     pub bridge: BridgeConfig,
     /// Block all traffic into and out of the network.
     pub internal: bool,
@@ -105,7 +105,8 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     Ok(())
 }
 
-/// Adds the last of `networks` to the table. Rules are rebuilt only if its prefix length is new.
+/// Adds the last of `networks` to the nftables table. The rules are rebuilt only if no earlier network has
+/// the same prefix length.
 ///
 /// # Errors
 /// When a netlink request fails.
@@ -343,7 +344,7 @@ pub fn unpublish_addresses(table: &str, addresses: &[IpAddr]) -> Result<(), Netw
     unpublish(table, &ports)
 }
 
-/// Creates a table without Berth's marker.
+/// Creates an nftables table without the comment that marks it as Berth's, to simulate another program's table.
 #[cfg(test)]
 pub(crate) fn create_foreign_table(table: &str) -> io::Result<()> {
     let mut transaction = Transaction::new(table);

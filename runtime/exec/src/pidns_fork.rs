@@ -1,5 +1,5 @@
-//! Forks the stage into an existing PID namespace. Processes there may ptrace the child immediately, so all
-//! privileged setup happens before the fork.
+//! Forks the container setup process into an existing PID namespace. Processes there may ptrace the child
+//! immediately, so all privileged setup happens before the fork.
 
 use std::os::fd::OwnedFd;
 
@@ -17,7 +17,7 @@ const RLIMIT_NPROC: u32 = 6;
 /// Setup that is deferred until the fork into the PID namespace.
 #[derive(Debug, Default)]
 pub(crate) struct PidNamespaceFork {
-    /// Signals the child that its PID has been reported to the keeper.
+    /// Pipe that notifies the forked child once its PID has been reported to the keeper (container shim).
     ready_pipe: Option<(OwnedFd, OwnedFd)>,
     /// Make stdin the child's controlling terminal.
     terminal: bool,

@@ -31,7 +31,7 @@ pub struct Reservation {
 pub enum RelaySocket {
     /// A TCP listener.
     Tcp(TcpListener),
-    /// UDP
+    /// A bound UDP socket.
     Udp(UdpSocket),
 }
 
@@ -48,7 +48,7 @@ impl Reservation {
         self.address.ip()
     }
 
-    /// The protocol.
+    /// The reserved port's protocol, TCP or UDP.
     #[must_use]
     pub fn protocol(&self) -> Protocol {
         self.protocol

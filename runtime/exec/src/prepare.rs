@@ -1,5 +1,5 @@
-//! Converts a launch plan into flat data and open descriptors, so that the stage neither allocates nor opens
-//! host paths.
+//! Converts a launch plan into flat data and open descriptors, so that the container setup process neither
+//! allocates memory nor opens host paths.
 
 use std::ffi::CString;
 use std::os::fd::OwnedFd;
@@ -27,24 +27,24 @@ const PROC_DIR: &str = "/proc";
 
 const SHM_DIR: &str = "/dev/shm";
 
-/// Plans with more stage steps than this are rejected.
+/// Launch plans with more container setup steps than this are rejected.
 const MAX_STEPS: usize = 1024;
 
 /// The kernel's limit on supplementary groups.
 const MAX_GROUPS: usize = 65_536;
 
-/// A plan that is ready for the stage.
+/// A validated launch plan with its files already open, ready for the container setup process to execute.
 #[derive(Debug)]
 pub(crate) struct PreparedPlan {
     /// The detached root mount; `None` for an exec into a running container.
     pub(crate) root: Option<OwnedFd>,
-    /// See [`crate::gate`].
+    /// Read end of the pipe that signals that the container's network interface is ready; see [`crate::gate`].
     pub(crate) gate: Option<OwnedFd>,
     pub(crate) steps: Vec<PreparedStep>,
 }
 
 impl PreparedPlan {
-    /// Whether the stage forks again, so that a different process execs the command.
+    /// Whether the container setup process forks into a PID namespace, so that the forked process execs the command.
     pub(crate) fn forks_again(&self) -> bool {
         self.steps.iter().any(|step| {
             matches!(step, PreparedStep::ForkIntoPidNamespace)
@@ -59,7 +59,7 @@ impl PreparedPlan {
     }
 }
 
-/// A [`StageStep`] in the form that the stage executes.
+/// A container setup step ([`StageStep`]), converted so that it can run without allocating.
 #[derive(Debug)]
 pub(crate) enum PreparedStep {
     /// Enters a container's namespaces through a pidfd.
@@ -217,7 +217,7 @@ pub(crate) enum UserNamespace {
     Process(OwnedFd),
 }
 
-/// A new file system.
+/// A file system, such as procfs or tmpfs, to create and mount in the container.
 #[derive(Debug)]
 pub(crate) struct Mount {
     pub(crate) kind: CString,

@@ -1,4 +1,5 @@
-//! Messages between the daemon and the keeper, and from a stage to the keeper. Encoding and decoding only, no I/O.
+//! Messages between the daemon and the keeper (container shim), and from a container setup process to the
+//! keeper. Encoding and decoding only, no I/O.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// The protocol version. The daemon reports an error if the keeper's differs.
 pub(crate) const VERSION: u32 = 2;
 
-/// Larger messages are truncated by the kernel and rejected. Plans are passed as memfds instead.
+/// Maximum size of a message between the daemon and the keeper (container shim); larger ones are truncated by
+/// the kernel and rejected. Launch plans can be larger, so they are passed as memfds.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
 /// Limits container IDs, to keep every message within [`MAX_MESSAGE_BYTES`].
@@ -17,7 +19,7 @@ pub(crate) const MAX_ID_BYTES: usize = 128;
 /// Limits failure reasons, to keep every message within [`MAX_MESSAGE_BYTES`].
 const MAX_REASON_BYTES: usize = 1024;
 
-/// A request from the daemon to the keeper.
+/// A request from the daemon to the keeper (container shim).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
     /// The request ID, echoed in the response.
@@ -25,16 +27,18 @@ pub(crate) struct Request {
     pub(crate) ask: KeeperCommand,
 }
 
-/// An operation that the daemon requests from the keeper.
+/// An operation that the daemon requests from the keeper (container shim).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperCommand {
     /// The handshake. The keeper sends a [`Message::Known`] for each container before its response.
     Hello {
         version: u32,
-        /// The daemon understands [`Message::KeepsDeadlines`]. Older protocol 2 daemons omit this field.
+        /// Whether the daemon understands [`Message::KeepsDeadlines`], which advertises support for killing
+        /// containers at a deadline. Older protocol 2 daemons omit this field.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         deadlines: bool,
-        /// The daemon understands [`Message::KnowsGates`].
+        /// Whether the daemon understands [`Message::KnowsGates`], which advertises support for starting
+        /// container setup before the network is ready.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gates: bool,
     },
@@ -84,10 +88,10 @@ pub(crate) enum KeeperCommand {
     End,
 }
 
-/// A message from the keeper to the daemon.
+/// A message from the keeper (container shim) to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Serialised under its protocol 2 name.
+    /// The response to a request. Serialised as `Answer`, its name in protocol version 2.
     #[serde(rename = "Answer")]
     Response {
         number: u64,
@@ -97,7 +101,8 @@ pub(crate) enum Message {
     /// Sent in the handshake if the keeper supports [`KeeperCommand::StartUntil`] and
     /// [`KeeperCommand::Postpone`]. Older keepers disconnect on receiving them.
     KeepsDeadlines,
-    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartGated`].
+    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartGated`], which starts container
+    /// setup before the network is ready.
     KnowsGates,
     Exited {
         id: String,
@@ -111,8 +116,8 @@ pub(crate) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
-    /// Attached with backpressure, however slow the client is. Older protocol 2 keepers send
-    /// [`Response::Done`] and disconnect a client that reads nothing for 10 seconds.
+    /// The client is attached; if it reads slowly, the process's output blocks. Older protocol 2 keepers send
+    /// [`Response::Done`] instead and disconnect a client that reads nothing for 10 seconds.
     Attached,
     /// The keeper's protocol version.
     Version(u32),
@@ -131,7 +136,7 @@ pub(crate) enum Response {
 pub(crate) struct ContainerRecord {
     pub(crate) id: String,
     pub(crate) pid: i32,
-    /// Nanoseconds since 1970.
+    /// Start time, in nanoseconds since the Unix epoch.
     pub(crate) started_at: u64,
     pub(crate) exit: Option<ExitRecord>,
     /// For an exec process, the ID of its container.
@@ -145,7 +150,7 @@ pub(crate) struct ExitRecord {
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
     pub(crate) oom_killed: bool,
-    /// Nanoseconds since 1970.
+    /// Exit time, in nanoseconds since the Unix epoch.
     pub(crate) at: u64,
 }
 
@@ -154,7 +159,7 @@ pub(crate) struct ExitRecord {
 pub(crate) enum StartFailure {
     /// The plan as a whole is invalid.
     Plan { reason: String },
-    /// A step is invalid.
+    /// A setup step in the launch plan is invalid.
     Malformed { step: usize, reason: String },
     /// A step's system call failed.
     Step { step: usize, errno: i32 },
@@ -216,20 +221,20 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-/// Sent by a stage when only dropping privileges and the exec remain.
+/// Sent by the container setup process when only dropping privileges and the exec remain.
 pub(crate) const READY: [u8; 1] = [1];
 
-/// Sent by a stage along with the PTY master descriptor.
+/// Sent by the container setup process along with the PTY master descriptor.
 pub(crate) const TERMINAL: [u8; 1] = [2];
 
-/// Encodes a stage's report of a failed step.
+/// Encodes the container setup process's report of a failed step: its index and errno.
 pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT_BYTES] {
     let [a, b, c, d] = step.to_le_bytes();
     let [e, f, g, h] = errno.to_le_bytes();
     [a, b, c, d, e, f, g, h]
 }
 
-/// Encodes a stage's report of the host PID of its forked successor.
+/// Encodes the message in which the container setup process reports the host PID of the process it forked.
 pub(crate) fn encode_forked_pid(pid: i32) -> [u8; PID_BYTES] {
     pid.to_le_bytes()
 }
@@ -240,10 +245,10 @@ const FAULT_BYTES: usize = 8;
 /// Length of an encoded PID.
 const PID_BYTES: usize = 4;
 
-/// Larger than any stage message.
+/// Receive buffer size, larger than any message from a container setup process.
 pub(crate) const MAX_STAGE_MESSAGE_BYTES: usize = 16;
 
-/// A message from a stage. EOF without a failure message means that the exec succeeded.
+/// A status message from the container setup process. EOF without a failure message means that the exec succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StageMessage {
     Ready,
@@ -252,7 +257,7 @@ pub(crate) enum StageMessage {
     Failed { step: u32, errno: i32 },
 }
 
-/// Decodes a stage message; `None` if it is invalid.
+/// Decodes a message from the container setup process; `None` if it is invalid.
 pub(crate) fn decode_stage_message(bytes: &[u8]) -> Option<StageMessage> {
     match bytes {
         [byte] if [*byte] == READY => Some(StageMessage::Ready),

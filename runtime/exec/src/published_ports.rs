@@ -36,7 +36,7 @@ impl PublishedRange {
     /// a socket already reserves it.
     ///
     /// # Errors
-    /// The first port that is in use.
+    /// Returns an error for the first host port that is in use.
     pub(crate) fn check_free(&self) -> Result<(), NetworkError> {
         let mut ports = self.ports().filter(|_| self.more > 0);
         ports.try_for_each(|port| ports::reserve(port.protocol, port.host_address, port.host_port).map(drop))
@@ -58,7 +58,8 @@ impl PublishedRange {
 #[derive(Debug)]
 pub(crate) struct PublishedPorts {
     table: String,
-    /// Locked during a restore, so that a concurrently unpublished port is not restored.
+    /// The port mappings that should be in the nftables table. Stays locked during a restore, so that a
+    /// concurrently unpublished port is not restored.
     wanted: Mutex<BTreeSet<PublishedRange>>,
 }
 
@@ -71,7 +72,7 @@ impl PublishedPorts {
         }
     }
 
-    /// As [`nft::publish`].
+    /// Publishes port ranges with [`nft::publish`] and records them for a later restore.
     pub(crate) fn publish(&self, ranges: &[PublishedRange]) -> Result<(), NetworkError> {
         let new: Vec<PublishedRange> = {
             let mut wanted = self.lock();
@@ -84,13 +85,13 @@ impl PublishedPorts {
         nft::publish(&self.table, &expand_ranges(ranges)).inspect_err(|_| self.untrack_ranges(&new))
     }
 
-    /// As [`nft::unpublish`].
+    /// Unpublishes port ranges with [`nft::unpublish`] and stops tracking them.
     pub(crate) fn unpublish(&self, ranges: &[PublishedRange]) -> Result<(), NetworkError> {
         self.untrack_ranges(ranges);
         nft::unpublish(&self.table, &expand_ranges(ranges))
     }
 
-    /// As [`nft::unpublish_addresses`].
+    /// Unpublishes all ports forwarded to these container addresses and stops tracking them.
     pub(crate) fn unpublish_addresses(&self, addresses: &[IpAddr]) -> Result<(), NetworkError> {
         self.lock().retain(|range| !addresses.contains(&range.first.address));
         nft::unpublish_addresses(&self.table, addresses)
@@ -109,7 +110,7 @@ impl PublishedPorts {
         Ok(missing.len())
     }
 
-    /// Whether a host port is in a published range, which is not reserved by sockets.
+    /// Whether a host port is in a published port range. Unlike single ports, ranges are not reserved by bound sockets.
     pub(crate) fn is_in_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         let wanted = self.lock();
         let mut ranges = wanted.iter().filter(|range| range.more > 0);

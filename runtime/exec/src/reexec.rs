@@ -1,5 +1,6 @@
-//! Re-executes a stage to give it a clean address space. A fork copies all the keeper's memory, including
-//! other containers' data, so a stage that container processes could ptrace restarts with only its own plan.
+//! Re-executes the container setup process to give it a clean address space. It is forked from the keeper
+//! (container shim), whose memory holds other containers' data. If container processes could ptrace it, it
+//! therefore execs again with only its own launch plan.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
@@ -14,17 +15,17 @@ use crate::protocol::encode_fault;
 use crate::stage::{self, FIRST_UNRESERVED_FD, INIT_FAILURE_STEP_INDEX, REPORT_FD, SetupInputs};
 use crate::sys::{self, CStringArray};
 
-/// The argument after `__keeper` that selects stage mode.
+/// The argument after `__keeper` that makes the binary run as a container setup process.
 const STAGE_ARG: &str = "__stage";
 
 /// The running executable, which is the sealed memfd copy.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
-/// Descriptor number of the plan. The plan's other descriptors follow it.
+/// Descriptor number at which the re-executed process finds its launch plan. The plan's other descriptors follow it.
 const PLAN_FD: RawFd = FIRST_UNRESERVED_FD;
 
-/// The first descriptor number above those passed to a stage: the plan, root, network, container, user
-/// namespace, and one for each of [`JOINABLE_NAMESPACES`].
+/// The first descriptor number above those passed to the container setup process: the launch plan, rootfs,
+/// network namespace, target container, user namespace, and one for each of [`JOINABLE_NAMESPACES`].
 const FIRST_SCRATCH_FD: RawFd = PLAN_FD + 9;
 
 /// The namespaces that can be shared with another container, in descriptor order.
@@ -38,17 +39,17 @@ const JOINABLE_NAMESPACES: [Namespace; 4] = [
 /// The `CAP_SYS_PTRACE` bit.
 const SYS_PTRACE: u64 = 1 << 19;
 
-/// The descriptors, arguments and environment for re-executing a stage.
+/// The descriptors, arguments and environment for re-executing the container setup process.
 #[derive(Debug)]
 pub(crate) struct Reexec {
-    /// The plan, followed by its input descriptors.
+    /// The launch plan's memfd, followed by the descriptors that the plan needs.
     descriptors: Vec<OwnedFd>,
     arguments: CStringArray,
     environment: CStringArray,
 }
 
-/// Whether other processes may be able to ptrace the stage: it execs into a container with `CAP_SYS_PTRACE`,
-/// or joins the PID namespace of a container whose capabilities are unknown.
+/// Whether container processes may be able to ptrace the setup process: it enters a container that has
+/// `CAP_SYS_PTRACE`, or joins the PID namespace of a container whose capabilities are unknown.
 pub(crate) fn may_be_traced(plan: &Plan) -> bool {
     let traces = |step: &StageStep| matches!(step, StageStep::DropBounding { keep } if keep & SYS_PTRACE != 0);
     let shares = matches!(plan.shared_namespace(Namespace::Processes), Some(Some(_)));
@@ -78,7 +79,8 @@ impl Reexec {
         &self.descriptors
     }
 
-    /// Runs in the new process instead of [`stage::run`].
+    /// Re-executes the binary in the newly cloned process, instead of running the setup steps
+    /// ([`stage::run`]) directly.
     pub(crate) fn run(&self, launch: &SetupInputs) {
         let errno = match self.arrange_fds(launch) {
             Ok(()) => sys::execute(SELF_EXE, &self.arguments, &self.environment),
@@ -98,7 +100,7 @@ impl Reexec {
         sys::close_on_exec_from(self.first_unused_fd().cast_unsigned())
     }
 
-    /// One past the last descriptor number passed to the stage.
+    /// One past the last descriptor number passed to the re-executed process.
     fn first_unused_fd(&self) -> RawFd {
         RawFd::try_from(self.descriptors.len()).map_or(FIRST_SCRATCH_FD, |count| PLAN_FD + count)
     }
@@ -117,14 +119,14 @@ fn report_failure(errno: Errno) {
     );
 }
 
-/// If the arguments select stage mode, returns the `RLIMIT_NOFILE` values they carry.
+/// If the arguments select running as a container setup process, returns the `RLIMIT_NOFILE` values they carry.
 pub(crate) fn parse_stage_args(mut args: impl Iterator<Item = String>) -> Option<(u64, u64)> {
     (args.next()? == STAGE_ARG).then_some(())?;
     let mut number = || args.next()?.parse().ok();
     Some((number()?, number()?))
 }
 
-/// Entry point of a stage started by [`Reexec::run`].
+/// Entry point of a container setup process re-executed by [`Reexec::run`].
 pub(crate) fn run(open_files: (u64, u64)) -> ! {
     match set_up(open_files) {
         Ok(launch) => stage::run(&launch),

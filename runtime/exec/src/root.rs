@@ -223,8 +223,8 @@ fn open_process_root(process: &Path) -> io::Result<OwnedFd> {
     Ok(root)
 }
 
-/// Chowns the upper directory, which becomes `/`, to the container's root user. If host root still owns it,
-/// it is new: a container cannot chown it back.
+/// Chowns the overlay's upper directory, which becomes `/`, to the container's root user. Does so only if
+/// host root owns it: the directory must then be new, since a container cannot chown files to host root.
 pub(crate) fn chown_upper(layers: &RootLayers, users: &UserRemap) -> Result<(), Errno> {
     let found = rustix::fs::stat(&layers.upper)?;
     let (user, group) = users.map().root();
@@ -272,8 +272,9 @@ fn kernel_version() -> (u32, u32) {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
-/// Removes the marker that makes overlayfs reject a work directory after a volatile mount, since a host crash
-/// could have corrupted it. That is harmless for a container that is removed after a crash or has never run.
+/// Removes the marker that a volatile overlay mount leaves in its work directory. overlayfs refuses to mount
+/// again while it exists, in case a host crash lost data. That risk does not matter for a container that is
+/// removed after a crash or has never run.
 ///
 /// # Errors
 /// On an I/O error.

@@ -1,4 +1,4 @@
-//! Executes one stage setup step. Nothing here allocates.
+//! Executes one container setup step, between `clone` and exec. Nothing here allocates.
 
 use std::ffi::{CStr, CString};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -40,10 +40,10 @@ const RESOLVE_STRICT: ResolveFlags = ResolveFlags::IN_ROOT
 /// The file system type name of procfs.
 const PROC: &CStr = c"proc";
 
-/// Appended to the PID to form the procfs path.
+/// Suffix of the `PID/oom_score_adj` path in procfs.
 const OOM_SCORE_ADJ: &[u8] = b"/oom_score_adj";
 
-/// Higher than any capability number; the loop stops at the first one that the kernel rejects.
+/// Upper limit for iterating over capability numbers. Iteration stops at the first number that the kernel rejects.
 const CAPABILITY_BITS: u32 = 64;
 
 /// Mask of the mutually exclusive atime mount attributes.
@@ -197,7 +197,8 @@ fn create_device_node(
     stage: &Stage<'_>,
 ) -> Result<(), Errno> {
     let (parent, name) = path.open_parent(stage.root)?;
-    // A later `chmodat` would follow a symlink that has replaced the node.
+    // Clear the umask so that `mknodat` sets the exact mode. A separate `chmodat` could follow a symlink that
+    // has replaced the device node.
     let umask = rustix::process::umask(Mode::empty());
     let created = rustix::fs::mknodat(&parent, name, kind, mode, device);
     rustix::process::umask(umask);

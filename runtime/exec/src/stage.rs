@@ -1,5 +1,5 @@
-//! The stage: runs the container's setup steps between `clone` and exec. Nothing here allocates, locks or
-//! logs; a failure is sent to the keeper as a fixed-size message.
+//! The container setup process (the "stage"): runs the setup steps between `clone` and exec. Nothing here
+//! allocates, locks or logs; a failure is sent to the keeper (container shim) as a fixed-size message.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
@@ -20,10 +20,11 @@ use crate::reexec::Reexec;
 use crate::run_step::{create_mount, run_step};
 use crate::sys::{self, Namespaces};
 
-/// Descriptor of the stage's report socket. The keeper reserves this number.
+/// Descriptor of the socket on which the container setup process reports its status. The keeper (container
+/// shim) reserves this number.
 pub(crate) const REPORT_FD: RawFd = 3;
 
-/// The lowest descriptor number after stdio and the report socket.
+/// The lowest descriptor number not reserved for stdio or the status report socket.
 pub(crate) const FIRST_UNRESERVED_FD: RawFd = REPORT_FD + 1;
 
 /// Descriptor of the root directory after entering a container.
@@ -48,23 +49,24 @@ const NAMESPACES: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
 /// Sentinel step index for a failure before the first step.
 pub(crate) const INIT_FAILURE_STEP_INDEX: u32 = u32::MAX;
 
-/// The inputs of a stage.
+/// The inputs of the container setup process.
 #[derive(Debug)]
 pub(crate) struct SetupInputs {
     pub(crate) prepared: PreparedPlan,
-    /// `None` keeps the inherited `/dev/null`.
+    /// The container's stdin; `None` keeps the inherited `/dev/null`.
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: Option<OwnedFd>,
     pub(crate) stderr: Option<OwnedFd>,
     pub(crate) report: OwnedFd,
-    /// The keeper's original `RLIMIT_NOFILE`.
+    /// The `RLIMIT_NOFILE` for the container: the limits that the keeper (container shim) had before it raised its own.
     pub(crate) open_files: (u64, u64),
-    /// If set, the stage re-executes itself to discard its copy of the keeper's memory.
+    /// If set, the container setup process re-executes itself to discard the memory it inherited from the
+    /// keeper (container shim).
     pub(crate) reexec: Option<Reexec>,
 }
 
 impl SetupInputs {
-    /// The highest descriptor that the stage needs.
+    /// The highest descriptor number that the container setup process needs.
     pub(crate) fn last_descriptor(&self) -> RawFd {
         let streams = [&self.stdin, &self.stdout, &self.stderr].into_iter().flatten();
         let reexec = self.reexec.iter().flat_map(Reexec::descriptors);
@@ -81,8 +83,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) root: BorrowedFd<'a>,
     /// The process still sees the host's file system.
     pub(crate) sees_host_fs: bool,
-    /// A procfs for this PID namespace, accessed without crossing mounts. A detached one would also work, but
-    /// closing it makes the kernel wait for all CPUs.
+    /// The procfs mount of this PID namespace, accessed without crossing mount points. Preferred to creating
+    /// a separate detached procfs, because closing one makes the kernel wait for all CPUs.
     pub(crate) procfs: Option<OwnedFd>,
     /// An empty read-only tmpfs for masking directories.
     pub(crate) mask_mount: Option<OwnedFd>,
@@ -96,7 +98,8 @@ pub(crate) struct Stage<'a> {
     host_fds_closed: bool,
 }
 
-/// Runs in the new process. Returns only after reporting a failure.
+/// Entry point of the cloned process: runs the setup steps and execs the command. Returns only after
+/// reporting a failure.
 pub(crate) fn run(launch: &SetupInputs) {
     if let Some(reexec) = &launch.reexec {
         return reexec.run(launch);
@@ -170,7 +173,8 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
     let mut number = 0;
     let mut gate = prepared.gate.as_ref();
     for step in &prepared.steps {
-        // A sysctl may refer to the network interface.
+        // Wait for the network interface before setting a sysctl, which may refer to it, and at the latest
+        // before dropping privileges.
         let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || drops_privileges(step);
         if let Some(gate) = gate.take_if(|_| needs_network)
             && let Err(errno) = gate::wait(gate.as_fd())
@@ -316,7 +320,7 @@ impl Stage<'_> {
         let join = |kind| rustix::thread::move_into_thread_name_spaces(process, kind);
         match kind {
             Namespace::Processes => {
-                // Affects only children forked later.
+                // Joining a PID namespace affects only children forked later, not this process.
                 join(ThreadNameSpaceType::PROCESS_ID)?;
                 self.procfs = Some(clone_proc_from(process)?);
                 self.shared_proc = Some(clone_proc_from(process)?);
@@ -332,7 +336,8 @@ impl Stage<'_> {
         }
     }
 
-    /// Closes all host descriptors. From now on, or from the pending fork, the process survives the keeper's death.
+    /// Closes all descriptors inherited from the host. From now on, or after the pending fork into the PID
+    /// namespace, the process is no longer killed when the keeper (container shim) dies.
     fn detach_from_host(&mut self) -> Result<(), Errno> {
         self.host_fds_closed = true;
         self.procfs = None;

@@ -24,16 +24,17 @@ const LAST_SIGNAL: c_int = 64;
 /// `sizeof(sigset_t)` as the kernel sees it.
 const SIGNAL_SET_BYTES: usize = 8;
 
-/// Stack size of the namespace holder process; ample for its two system calls.
+/// Stack size of the idle process that keeps new namespaces alive; ample for its two system calls.
 const HOLDER_STACK_BYTES: usize = 64 * 1024;
 
 /// Stack alignment on all supported architectures.
 const STACK_ALIGNMENT: usize = 16;
 
-/// Maximum lifetime of a namespace holder. It is normally killed as soon as its namespaces are open.
+/// Maximum lifetime of the idle process that keeps new namespaces alive. The parent normally kills it as soon
+/// as it has opened them.
 const HOLDER_TIMEOUT: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 
-/// The exit status of a stage that could not even report its failure.
+/// Exit status of a container setup process that could not even report its failure.
 pub(crate) const STAGE_FAILED: c_int = 125;
 
 /// Path buffer size in [`working_directory_is_inside`]. A longer path is treated as outside the root.
@@ -55,7 +56,7 @@ fn last_error() -> Errno {
 pub(crate) struct Namespaces(u64);
 
 impl Namespaces {
-    /// No new namespaces, as when entering a container's.
+    /// The empty flag set: creates no namespaces. Used when joining those of an existing container.
     pub(crate) const NONE: Self = Self(0);
 
     /// The standard container namespaces: mount, PID, UTS and IPC.
@@ -154,7 +155,7 @@ impl NamespaceHolder {
 
 impl Drop for NamespaceHolder {
     fn drop(&mut self) {
-        // Neither call can fail, since only we reap this child.
+        // Neither the kill nor the wait can fail, since only this process reaps the child.
         let _ = signal_process(self.pidfd.as_fd(), libc::SIGKILL);
         let ended = || waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED);
         let _ = rustix::io::retry_on_intr(ended);
@@ -198,8 +199,9 @@ pub(crate) enum Forked {
 pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
     // With `CLONE_PARENT`, the child inherits the caller's exit signal.
     let flags = namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
-    // SAFETY: no pointers are passed; without CLONE_VM the child runs on its own copy of this stack. Only a
-    // stage calls this: it is single-threaded, and its descriptors are closed on exec or exit.
+    // SAFETY: no pointers are passed; without CLONE_VM the child runs on its own copy of this stack. Only the
+    // container setup process calls this: it is single-threaded, and its descriptors are closed on exec or
+    // exit.
     let result = check_syscall_result(unsafe { libc::syscall(libc::SYS_clone, flags, 0_u64, 0_u64, 0_u64, 0_u64) })?;
     if result == 0 {
         return Ok(Forked::New);
@@ -268,7 +270,8 @@ pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
 
 /// Borrows a descriptor that stays open for the life of the process.
 pub(crate) fn static_fd(number: RawFd) -> BorrowedFd<'static> {
-    // SAFETY: used for the standard streams, and for the report descriptor that the stage moved there.
+    // SAFETY: used only for descriptors that stay open: the standard streams, and the one on which the
+    // container setup process reports errors.
     unsafe { BorrowedFd::borrow_raw(number) }
 }
 
@@ -373,17 +376,17 @@ pub(crate) fn has_syscall(call: ProbedSyscall) -> bool {
 /// System calls whose availability is probed at startup.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ProbedSyscall {
-    /// Linux 5.3
+    /// `clone3`, available since Linux 5.3.
     Clone3,
-    /// Linux 5.6
+    /// `openat2`, available since Linux 5.6.
     Openat2,
-    /// Linux 5.12
+    /// `mount_setattr`, available since Linux 5.12.
     MountSetattr,
-    /// Linux 5.9
+    /// `close_range`, available since Linux 5.9.
     CloseRange,
-    /// Linux 5.1
+    /// `pidfd_send_signal`, available since Linux 5.1.
     PidfdSendSignal,
-    /// Linux 3.17; optional in the kernel configuration.
+    /// `seccomp`, available since Linux 3.17 if enabled in the kernel configuration.
     Seccomp,
 }
 
@@ -392,7 +395,7 @@ pub(crate) enum ProbedSyscall {
 pub(crate) struct SeccompFilter(Vec<libc::sock_filter>);
 
 impl SeccompFilter {
-    /// Unpacks `code | jt << 16 | jf << 24 | k << 32`.
+    /// Builds the filter from BPF instructions, each packed into a `u64` as `code | jt << 16 | jf << 24 | k << 32`.
     #[allow(clippy::cast_possible_truncation, reason = "takes the instruction apart")]
     pub(crate) fn unpack(program: &[u64]) -> Self {
         Self(
@@ -482,7 +485,7 @@ pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStri
 pub(crate) fn join_session_keyring(name: &CStr) -> Result<(), Errno> {
     const JOIN: c_int = 1;
     const SET_PERMISSIONS: c_int = 5;
-    /// Everything for the possessor; view, read and search for the user.
+    /// Keyring permissions: all for the possessor; view, read and search for the owning user.
     const PERMISSIONS: c_uint = 0x3f0b_0000;
     // SAFETY: the name is NUL-terminated and outlives the call.
     let ring = check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, JOIN, name.as_ptr()) })?;
@@ -513,7 +516,7 @@ pub fn unmap_large_buffers() {
 /// # Errors
 /// When the kernel does not support `SO_MEMINFO`.
 pub fn unread_socket_bytes(socket: impl AsFd) -> io::Result<u32> {
-    /// The array length `SK_MEMINFO_VARS`, and the index `SK_MEMINFO_WMEM_ALLOC`.
+    /// Length of the array that `SO_MEMINFO` returns.
     const SK_MEMINFO_VARS: usize = 9;
     const SK_MEMINFO_WMEM_ALLOC: usize = 2;
     let mut values = [0_u32; SK_MEMINFO_VARS];

@@ -32,7 +32,7 @@ pub struct UserRemap {
 #[derive(Debug)]
 pub(crate) struct UserAndNetNamespaces {
     pub(crate) users: OwnedFd,
-    /// Owned by the user namespace. Has only `lo`, which is down.
+    /// The network namespace, owned by the user namespace. Its only interface is `lo`, which is down.
     pub(crate) network: OwnedFd,
 }
 

@@ -66,7 +66,7 @@ pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
 /// The executable's path in the image.
 const EXECUTABLE_PATH: &str = "/bin/berth";
 
-/// The hidden command that serves the greeting.
+/// The hidden subcommand that the built-in image runs to serve its hello page.
 const COMMAND: &str = "__hello";
 
 const PORT: &str = "80/tcp";
@@ -113,7 +113,7 @@ impl ImageStore {
     /// Lists the untagged built-in images of earlier executables; each upgrade leaves one.
     ///
     /// # Errors
-    /// As [`ImageStore::list`].
+    /// Fails in the same cases as [`ImageStore::list`].
     pub fn outdated_builtins(&self) -> Result<Vec<Image>, ImageError> {
         let mut found = self.list_existing()?;
         found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(ORIGIN_LABEL));
@@ -133,7 +133,7 @@ impl ImageStore {
         let Some(builtin) = self.builtin.as_ref().filter(matches_name) else {
             return Ok(());
         };
-        // After a panic, the next caller builds the image.
+        // Ignore lock poisoning: if a build of the image panicked, the next caller retries it.
         let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_built {
             build_if_outdated(self, existing_or_self(&builtin.executable), &builtin.name)?;

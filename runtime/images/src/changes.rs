@@ -33,7 +33,7 @@ pub enum ChangeError {
     },
 }
 
-/// Applies all changes in order.
+/// Applies Dockerfile instructions to an image configuration, in order.
 pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), ChangeError> {
     for line in changes.iter().flat_map(|change| change.lines()) {
         let line = line.trim();
@@ -207,7 +207,7 @@ fn parse_single_arg(instruction: &'static str, text: &str, scope: ExpansionScope
     single_token(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))
 }
 
-/// `KEY=VALUE …`, or the old form `KEY VALUE` where the value is the rest of the line.
+/// Parses `KEY=VALUE …` pairs, or the legacy form `KEY VALUE`, where the value is the rest of the line.
 fn parse_key_values(
     instruction: &'static str,
     text: &str,
@@ -296,7 +296,7 @@ fn add_onbuild_trigger(config: &mut ImageConfig, text: &str) -> Result<(), Chang
     }
 }
 
-/// `NONE`, or `[--OPTION=VALUE …] CMD command`.
+/// Parses the arguments of `HEALTHCHECK`: `NONE`, or `[--OPTION=VALUE …] CMD command`.
 fn parse_health_check(text: &str) -> Result<HealthConfig, ChangeError> {
     let mut check = HealthConfig::default();
     let mut rest = text;

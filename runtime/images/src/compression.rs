@@ -13,7 +13,7 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 /// Memory limit of the xz decoder, in bytes. The highest preset needs 65 MiB.
 const XZ_MEMORY_LIMIT: u64 = 256 << 20;
 
-/// Input buffer size. The source may stall between reads.
+/// Size of the read buffer for compressed input, whose source may stall between reads.
 const INPUT_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Number and size of the chunks decompressed ahead of the consumer.

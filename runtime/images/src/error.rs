@@ -51,7 +51,7 @@ pub enum ImageError {
         /// Whether a forced removal would succeed.
         forcible: bool,
     },
-    /// The image has several names.
+    /// The image cannot be removed without force, because it has several names.
     #[error("conflict: unable to delete {id} (must be forced) - image is referenced in multiple repositories")]
     MultipleReferences {
         /// The short id of the image.
@@ -88,7 +88,7 @@ pub enum ImageError {
     /// The store directory has a format that this version does not support.
     #[error("{path:?} has format {found:?} and was written by a newer berth: start that one")]
     Format {
-        /// The directory.
+        /// Path of the image store directory.
         path: PathBuf,
         /// The format version found on disk.
         found: String,
@@ -96,7 +96,7 @@ pub enum ImageError {
     /// The file of image names is corrupt.
     #[error("{path:?} is damaged: delete it; the images are kept but lose their tags")]
     CorruptNamesFile {
-        /// The file.
+        /// Path of the corrupt file.
         path: PathBuf,
     },
     /// A layer's files are missing from disk.

@@ -45,7 +45,7 @@ pub fn extract(reader: impl Read + Send, directory: OwnedFd, options: ExtractOpt
 /// container, for example `lib` to `usr/lib`.
 ///
 /// # Errors
-/// As [`extract`].
+/// Fails in the same cases as [`extract`].
 pub fn extract_in_rootfs(
     reader: impl Read + Send,
     root: OwnedFd,

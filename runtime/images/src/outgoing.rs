@@ -28,11 +28,11 @@ const REPACKED_DIFF_ID_ANNOTATION: &str = "berth.diff_id";
 pub struct OutgoingImage {
     /// The local image ID.
     pub id: String,
-    /// The manifest.
+    /// The serialized image manifest.
     pub manifest: Vec<u8>,
     /// The manifest's descriptor.
     pub descriptor: Descriptor,
-    /// The configuration.
+    /// The serialized image config.
     pub config: Vec<u8>,
     /// The config's descriptor. Its digest is the image ID on the receiving side.
     pub config_descriptor: Descriptor,
@@ -303,7 +303,7 @@ impl OutgoingLayer {
 
 /// Streams a file of any size to `writer`.
 fn copy_file(path: &Path, writer: &mut dyn Write) -> io::Result<u64> {
-    /// Larger than `io::copy`'s default buffer, which is too small for network writes.
+    /// Size of the copy buffer; `io::copy`'s default is too small for network writes.
     const CHUNK_BYTES: usize = 256 * 1024;
     io::copy(
         &mut BufReader::with_capacity(CHUNK_BYTES, fs::File::open(path)?),

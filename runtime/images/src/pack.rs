@@ -40,7 +40,7 @@ pub enum PackMode {
     OneFileSystem,
     /// An overlay upper layer: deletions become whiteout entries.
     Layer,
-    /// Like `Everything`, but without owners and timestamps, for comparing trees.
+    /// Archive the whole tree but omit owners and timestamps, for comparing file contents.
     Contents,
 }
 
@@ -67,7 +67,7 @@ pub fn pack_directory(
         links: BTreeMap::new(),
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    // Without a prefix the root gets no entry, since its only name is the host's directory name.
+    // Without a path prefix, write no tar entry for the top directory: its only name is the one it has on the host.
     if !prefix.is_empty() {
         packer.write_tar_header(
             &[prefix, b"/"].concat(),
@@ -103,7 +103,7 @@ pub(crate) fn pack_filtered(
 /// Archives a single file, link or device as `entry_name`.
 ///
 /// # Errors
-/// As [`pack_directory`].
+/// Fails in the same cases as [`pack_directory`].
 pub fn pack_file(
     parent: &OwnedFd,
     name: &[u8],

@@ -13,7 +13,7 @@ const DEFAULT_TAG: &str = "latest";
 const NAME_LIMIT: usize = 255;
 const TAG_LIMIT: usize = 128;
 
-/// A name with this many hexadecimal digits is an id.
+/// Number of hex digits in a full image ID. A name of exactly this form is treated as an ID.
 const ID_DIGITS: usize = 64;
 
 /// A normalized image reference. Equivalent spellings compare equal.
@@ -220,7 +220,7 @@ impl fmt::Display for Reference {
     }
 }
 
-/// Includes the leading `:` or `@`.
+/// Formats the tag or digest with its leading `:` or `@`.
 impl fmt::Display for TagOrDigest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

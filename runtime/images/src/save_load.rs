@@ -45,7 +45,7 @@ pub struct PreparedSave(Vec<(OutgoingImage, BTreeSet<Reference>)>);
 /// An image loaded from an archive.
 #[derive(Debug)]
 pub struct LoadedImage {
-    /// The image.
+    /// The image as added to the store.
     pub image: Image,
     /// The image's names in the archive.
     pub names: Vec<Reference>,

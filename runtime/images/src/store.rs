@@ -7,11 +7,12 @@
 //! Everything is written under `tmp`, synced and then renamed, so visible data is complete and durable.
 //!
 //! ```text
-//!   pull, load, build ──► tmp ── flush, rename ──► layers ──► configs ──► names.json
+//!   Write order of a pull, load or build: `tmp` ── fsync, rename ──► `layers` ──► `configs` ──► `names.json`
 //! ```
 //!
-//! Names reference images, and images reference layers. They are written in the order shown and deleted in
-//! reverse, so a power failure may leave an orphaned layer but never an image without its layers.
+//! Names reference images, and images reference layers. Layers are written first, then images, then names,
+//! and deletion goes in reverse, so a power failure may leave an orphaned layer but never an image without
+//! its layers.
 
 mod build_cache;
 mod config;
@@ -64,7 +65,7 @@ const PRIVATE_DIR_MODE: u32 = 0o700;
 /// Mode of a container's root directory, readable by all its users.
 const ROOT_MODE: u32 = 0o755;
 
-/// An image.
+/// Metadata of a container image in the local store.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Image {
     /// `sha256:` and the digest of the configuration document.
@@ -158,7 +159,7 @@ impl ImageStore {
     /// Like [`ImageStore::open`] with other limits for archives.
     ///
     /// # Errors
-    /// As [`ImageStore::open`].
+    /// Fails in the same cases as [`ImageStore::open`].
     pub fn with_limits(root: &Path, limits: ArchiveLimits) -> Result<Self, ImageError> {
         let failed = || ImageError::io(format!("image directory {root:?}"));
         create_directory(root, PRIVATE_DIR_MODE).map_err(failed())?;
@@ -219,8 +220,8 @@ impl ImageStore {
                 .iter()
                 .find(|layer| !state.layers.contains_key(*layer))
             {
-                // Keep the image. Otherwise its other layers would be garbage collected, and restoring the
-                // missing layer would not repair it.
+                // Keep an image that lacks a layer. Otherwise its other layers would be garbage collected,
+                // and restoring the missing layer would not repair it.
                 tracing::warn!(image = id, layer, "a layer of an image is missing");
             }
             state.images.insert(id, document);
@@ -291,7 +292,7 @@ impl ImageStore {
     /// Like [`ImageStore::import`], for a given platform. Unset platform fields default to the host's.
     ///
     /// # Errors
-    /// As [`ImageStore::import`].
+    /// Fails in the same cases as [`ImageStore::import`].
     pub fn import_for_platform(
         &self,
         platform: &Platform,
@@ -434,7 +435,7 @@ impl ImageStore {
     /// Lists all images, in no particular order.
     ///
     /// # Errors
-    /// Never at present; callers must be ready for a store that reads the disk.
+    /// Currently never fails; the `Result` allows for an implementation that reads from disk.
     pub fn list(&self) -> Result<Vec<Image>, ImageError> {
         if let Err(error) = self.ensure_builtin_for(None) {
             tracing::warn!(%error, "the built-in image is missing");
@@ -445,7 +446,7 @@ impl ImageStore {
     /// Lists the existing images without creating the built-in image on demand.
     ///
     /// # Errors
-    /// As [`ImageStore::list`].
+    /// Fails in the same cases as [`ImageStore::list`].
     pub fn list_existing(&self) -> Result<Vec<Image>, ImageError> {
         let state = self.state();
         state.images.keys().map(|id| state.image(id)).collect()
@@ -461,7 +462,7 @@ impl ImageStore {
     /// Returns an image's history, oldest first, with the bytes that each entry added.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`].
+    /// Fails in the same cases as [`ImageStore::resolve`].
     pub fn history(&self, reference: &str) -> Result<Vec<(ImageHistoryEntry, u64)>, ImageError> {
         self.ensure_builtin_for(Some(reference))?;
         let state = self.state();
@@ -498,7 +499,7 @@ impl ImageStore {
     /// Returns the container defaults of the image with this ID.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`].
+    /// Fails in the same cases as [`ImageStore::resolve`].
     pub fn config(&self, image: &str) -> Result<ImageConfig, ImageError> {
         self.resolve(image).map(|image| image.config)
     }

@@ -33,7 +33,8 @@ pub struct ArchiveLimits {
 }
 
 impl Default for ArchiveLimits {
-    /// Far above any real image. Disk space is the practical limit; these only stop endless archives.
+    /// The default limits are far above any real image. Disk space is the practical limit; these only stop
+    /// endless archives.
     fn default() -> Self {
         Self {
             entries: 5_000_000,
@@ -195,7 +196,7 @@ impl Unpacker {
         };
         let parts = path_components(&entry.path).map_err(rejected)?;
         let Some((name, parents)) = parts.split_last() else {
-            // The root of the layer itself.
+            // This tar entry describes the root directory of the layer itself.
             return match entry.kind {
                 Kind::Directory if matches!(self.destination, UnpackTarget::ExistingDir(options) if options.keep_root) => {
                     Ok(())

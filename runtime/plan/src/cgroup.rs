@@ -22,9 +22,9 @@ const V1_TMPFS_SIZE: &str = "64k";
 #[derive(Debug)]
 pub(crate) struct Cgroup<'a> {
     layout: &'a CgroupLayout,
-    /// Ancestor cgroups, relative to the mount points. Missing ones are created.
+    /// Paths of the ancestor cgroups, relative to the cgroup mount points. Missing ones are created.
     parents: Vec<PathBuf>,
-    /// The container's directory, relative to the mount points.
+    /// The container's cgroup path, relative to the cgroup mount points.
     path: PathBuf,
     spec: &'a Spec,
     /// The host devices resolved for the container.
@@ -32,7 +32,7 @@ pub(crate) struct Cgroup<'a> {
 }
 
 impl<'a> Cgroup<'a> {
-    /// `parent` is the engine's directory, relative to the mount points.
+    /// Computes the container's cgroup paths. `parent` is the engine's cgroup, relative to the cgroup mount points.
     pub(crate) fn new(spec: &'a Spec, features: &'a HostFeatures, parent: &str) -> Result<Self, PlanError> {
         let parts: Vec<&str> = parent_components(spec, parent).collect();
         let clean = |part: &&str| *part != "." && *part != ".." && !part.contains('\0');

@@ -123,7 +123,7 @@ pub(crate) fn container_device_rules(spec: &Spec, devices: &[ResolvedDevice]) ->
 
 /// Default device rules: allow the harmless devices and terminals, plus `mknod` (but not open) for any device.
 fn default_rules() -> Vec<DeviceRule> {
-    /// `/dev/tty`, `/dev/console`, `/dev/ptmx` and `/dev/pts/*`.
+    /// Major and minor numbers of `/dev/tty`, `/dev/console`, `/dev/ptmx` and `/dev/pts/*`.
     const TERMINALS: [(u32, Option<u32>); 4] = [(5, Some(0)), (5, Some(1)), (5, Some(2)), (136, None)];
     let usable = |(major, minor): (u32, Option<u32>)| DeviceRule {
         kind: DeviceKind::Character,

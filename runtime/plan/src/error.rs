@@ -24,7 +24,7 @@ pub enum PlanError {
         /// Why the value is invalid.
         reason: &'static str,
     },
-    /// A number that is out of range or contradicts another.
+    /// A requested value is out of range or conflicts with another option.
     #[error("{0}")]
     Limit(&'static str),
     /// The CPU limit is too small or exceeds the host's CPU count.
@@ -36,19 +36,19 @@ pub enum PlanError {
     /// A malformed cpuset list.
     #[error("Invalid value {value} for cpuset {kind}: invalid format: {value}")]
     CpusetFormat {
-        /// `cpus` or `mems`.
+        /// Which cpuset is malformed: `cpus` or `mems`.
         kind: &'static str,
-        /// The requested list.
+        /// The requested cpuset list.
         value: String,
     },
     /// The requested CPUs or memory nodes do not exist on the host.
     #[error("Requested {what} are not available - requested {requested}, available: {available}")]
     CpusetAbsent {
-        /// `CPUs` or `memory nodes`.
+        /// The resource named in the error message: `CPUs` or `memory nodes`.
         what: &'static str,
-        /// The requested list.
+        /// The requested CPUs or memory nodes, as a cpuset list.
         requested: String,
-        /// The list available on the host.
+        /// The host's CPUs or memory nodes, as a cpuset list.
         available: String,
     },
     /// `OomScoreAdj` is out of range.
@@ -75,9 +75,9 @@ pub enum PlanError {
     /// An option that the log driver does not have.
     #[error("unknown log opt '{option}' for {driver} log driver")]
     LogOption {
-        /// The option.
+        /// The name of the unknown log option.
         option: String,
-        /// The driver.
+        /// The name of the log driver.
         driver: &'static str,
     },
     /// An exec request without a command.
@@ -92,7 +92,7 @@ pub enum PlanError {
     /// A capability that does not exist.
     #[error("invalid {list}: unknown capability: \"CAP_{name}\"")]
     UnknownCapability {
-        /// `CapAdd` or `CapDrop`.
+        /// The API field that contains the unknown capability: `CapAdd` or `CapDrop`.
         list: &'static str,
         /// The capability name without `CAP_`.
         name: String,
@@ -140,7 +140,7 @@ pub enum PlanError {
     /// A forbidden mount target.
     #[error("invalid mount target {target:?}: {reason}")]
     MountTarget {
-        /// The requested target.
+        /// The requested mount target path.
         target: String,
         /// Why the target is forbidden.
         reason: &'static str,
@@ -202,9 +202,9 @@ pub enum PlanError {
     /// More supplementary groups than the kernel allows.
     #[error("user {user:?} is in more than {limit} groups")]
     TooManyGroups {
-        /// The user.
+        /// The user that belongs to too many groups.
         user: String,
-        /// The kernel's limit.
+        /// The kernel's maximum number of supplementary groups.
         limit: usize,
     },
     /// The host resources assigned for this start do not match the container's spec.
@@ -212,7 +212,7 @@ pub enum PlanError {
     Placement {
         /// The container ID.
         id: String,
-        /// A description of the mismatch.
+        /// How the assigned host resources differ from the container's spec.
         reason: &'static str,
     },
     /// An invalid namespace mode.
@@ -220,7 +220,7 @@ pub enum PlanError {
     Mode {
         /// Which kind of namespace.
         option: &'static str,
-        /// The requested mode.
+        /// The requested namespace mode.
         value: String,
     },
     /// Invalid device permissions.

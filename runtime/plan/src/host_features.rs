@@ -49,7 +49,7 @@ pub struct HostFeatures {
     /// The UID/GID mapping, if user namespace remapping is enabled. Each remapped container gets its own user
     /// namespace.
     pub users: Option<IdMap>,
-    /// `uname -r`
+    /// The kernel release, as printed by `uname -r`.
     pub kernel_release: String,
     /// `uname -n`: the hostname of containers on the host network.
     pub hostname: String,
@@ -86,9 +86,9 @@ impl IoWeight {
 /// A CPU architecture for which Berth has a syscall table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Architecture {
-    /// `x86_64`
+    /// 64-bit x86 (amd64).
     X86_64,
-    /// `aarch64`
+    /// 64-bit ARM (arm64).
     Aarch64,
 }
 
@@ -102,7 +102,7 @@ pub enum CgroupLayout {
     },
     /// cgroup v2: the unified hierarchy.
     V2 {
-        /// Its mount point.
+        /// The mount point of the cgroup v2 hierarchy.
         mount: PathBuf,
         /// The contents of the root `cgroup.controllers`.
         controllers: Vec<String>,
@@ -116,7 +116,7 @@ pub struct Hierarchy {
     pub controllers: Vec<String>,
     /// The name of a hierarchy without controllers, such as `systemd`.
     pub name: Option<String>,
-    /// Its mount point.
+    /// The hierarchy's mount point.
     pub mount: PathBuf,
 }
 

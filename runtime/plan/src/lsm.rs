@@ -29,7 +29,7 @@ pub struct AppArmor {
 pub struct Selinux {
     /// The process context; `None` if the policy has no container support.
     pub process: Option<SelinuxContext>,
-    /// The file context.
+    /// The SELinux context for container files.
     pub file: Option<SelinuxContext>,
 }
 

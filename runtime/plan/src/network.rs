@@ -9,7 +9,7 @@ use crate::sharing;
 use crate::spec::{LinkedHost, Network, Placement, PublishedPort, Spec};
 use crate::step::{Endpoint, HostStep, StageStep};
 
-/// Readable by everybody in the container.
+/// Mode of the generated `/etc` files: readable by every user in the container.
 const FILE_MODE: u32 = 0o644;
 
 /// The default entries of `/etc/hosts`.
@@ -236,7 +236,7 @@ pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     };
     let list = |overrides: &[String], kind: &'static str| -> Vec<String> {
         if overrides.is_empty() {
-            // The last matching line wins.
+            // If the host's `resolv.conf` has several `search` or `options` lines, the last one wins.
             fields(kind)
                 .next_back()
                 .into_iter()

@@ -4,12 +4,12 @@
 //! addresses. The result is a flat list of steps with owned data and absolute paths:
 //!
 //! ```text
-//!   host:   addresses, ports, cgroups          carried out by the engine, undone in reverse order
-//!   stage:  namespaces, mounts, caps, exec     carried out between clone and exec, where nothing may allocate
+//!   - Host steps set up addresses, ports and cgroups. The engine runs them, and undoes them in reverse order.
+//!   - Stage steps set up namespaces, mounts and capabilities. The container setup process runs them between `clone` and `exec`, where it must not allocate.
 //! ```
 //!
-//! The executor therefore makes no decisions and reads no configuration, and tests can compare plans as text.
-//! Steps with their own logic would need every combination tested on a real kernel.
+//! The code that executes a plan makes no decisions and reads no configuration, so tests can compare plans as
+//! text. If steps had their own logic, every combination would need testing on a real kernel.
 
 use std::path::PathBuf;
 
@@ -22,17 +22,18 @@ use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, Stdin};
 use crate::user::{Account, Accounts};
 use crate::{capabilities, devices, fork_order, lsm, mounts, network, seccomp, sharing};
 
-/// The default `DEFAULT_TERM`, as in Docker.
+/// The default `TERM` variable for a process with a terminal, as in Docker.
 const DEFAULT_TERM: &str = "TERM=xterm";
 
-/// Maximum `PATH` directories searched for the command; far above real usage. The stage tries only the paths
-/// listed in its plan.
+/// Maximum `PATH` directories searched for the command; far above real usage. The container setup process
+/// tries only the candidate paths computed here.
 const MAX_PATH_DIRS: usize = 256;
 
 /// Builds the plan for starting a container.
 ///
 /// # Errors
-/// If the user or a group is unknown in the container, or the placement does not match the spec.
+/// If the user or a group is unknown in the container, or the assigned host resources (`placement`) do not
+/// match the spec.
 pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Result<Plan, PlanError> {
     check(spec, placement)?;
     let accounts = Accounts {
@@ -179,7 +180,8 @@ fn stage_steps(
     }
     steps.extend(sharing::steps(spec));
     if shared {
-        // Do these now: the process has no entry yet in the other container's `/proc`.
+        // Set the OOM score and security labels now: later, `/proc` shows the other container's PID
+        // namespace, in which this process has no entry yet.
         steps.extend(oom_score_step(spec).filter(|_| users.is_none()));
         steps.extend(lsm::confinement_steps(spec, features)?);
     }

@@ -60,7 +60,7 @@ fn cgroup_namespace(mode: &str) -> CgroupNamespace {
 /// Like [`resolve`], with data about the other containers that the request references.
 ///
 /// # Errors
-/// As [`resolve`].
+/// If an option is unsupported or invalid.
 pub fn resolve_with(
     request: &CreateRequest,
     image: &ImageConfig,

@@ -38,7 +38,7 @@ const MAX_INSTRUCTIONS: usize = 4096;
 /// Mask for the action bits of a seccomp return value; the rest is data.
 const ACTION_MASK: u32 = 0xffff_0000;
 
-/// `SECCOMP_RET_ALLOW`.
+/// `SECCOMP_RET_ALLOW`: the seccomp return value that allows a syscall.
 const ALLOW: u32 = 0x7fff_0000;
 
 /// `SECCOMP_RET_LOG`: allow the syscall and log it.

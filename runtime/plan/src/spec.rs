@@ -25,8 +25,8 @@ pub struct Spec {
     pub command: Vec<String>,
     /// Environment as `NAME=value`. Includes `HOME` only if set explicitly.
     pub env: Vec<String>,
-    /// `user`, `user:group`, `uid`, `uid:gid` or empty. Resolved from the container's `passwd` and `group`
-    /// files at every start.
+    /// The user to run as: `user`, `user:group`, `uid`, `uid:gid` or empty. Resolved from the container's
+    /// `passwd` and `group` files at every start.
     pub user: String,
     /// Supplementary groups, by name or GID.
     pub groups: Vec<String>,
@@ -67,7 +67,7 @@ pub struct Spec {
     pub masked_paths: Vec<PathBuf>,
     /// Read-only paths.
     pub readonly_paths: Vec<PathBuf>,
-    /// Resource limits.
+    /// Per-process resource limits (ulimits).
     pub rlimits: Vec<Rlimit>,
     /// Sysctls: the path under `/proc/sys` and the value.
     pub sysctls: Vec<(String, String)>,
@@ -176,11 +176,11 @@ pub struct ResolvedDevice {
     pub path: PathBuf,
     /// Character or block device.
     pub kind: DeviceKind,
-    /// Major number.
+    /// The device's major number.
     pub major: u32,
-    /// Minor number.
+    /// The device's minor number.
     pub minor: u32,
-    /// Permission bits.
+    /// Permission bits of the device node.
     pub mode: u32,
     /// The owner's UID.
     pub uid: u32,
@@ -193,7 +193,7 @@ pub struct ResolvedDevice {
 /// A container's log storage settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// Whether output is stored.
+    /// Whether the container's output is written to a log file.
     pub kept: bool,
     /// Rotation limits; `None` for unlimited.
     pub limit: Option<LogLimit>,
@@ -214,7 +214,7 @@ impl Default for Log {
 pub enum Network {
     /// An address on the engine's bridge.
     Bridge,
-    /// Only `lo`.
+    /// No networking: the container has only a loopback interface.
     None,
     /// The host's network namespace.
     Host,
@@ -247,7 +247,8 @@ pub struct PublishedPort {
     /// If not 0, any free port in `host_port..=last_port` may be used.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_port: u16,
-    /// Number of additional consecutive ports in this mapping. Such ranges are not reserved with sockets.
+    /// Number of consecutive ports after the first that this mapping also covers. The host ports of such a
+    /// range are forwarded, but not reserved by binding sockets.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub more: u16,
 }
@@ -330,9 +331,9 @@ pub struct Limits {
     pub cpu_shares: Option<u64>,
     /// The CFS quota and period.
     pub cpu_quota: Option<CpuQuota>,
-    /// A list of CPUs, such as `0-1,3`.
+    /// The CPUs that the container may run on, such as `0-1,3`.
     pub cpuset_cpus: Option<String>,
-    /// A list of memory nodes.
+    /// The NUMA memory nodes that the container may use, such as `0-1`.
     pub cpuset_mems: Option<String>,
     /// The cgroup file for the block I/O weight, and the weight (10 to 1000).
     pub io_weight: Option<(IoWeight, u16)>,
@@ -345,7 +346,7 @@ pub struct Limits {
 pub struct CpuQuota {
     /// CPU time allowed per period; `None` for unlimited.
     pub quota: Option<u64>,
-    /// The length of a period.
+    /// The length of a CFS period, in microseconds.
     pub period: u64,
 }
 
@@ -428,9 +429,9 @@ pub struct ExecSpec {
     pub command: Vec<String>,
     /// The container's environment merged with the exec's, as `NAME=value`.
     pub env: Vec<String>,
-    /// As in [`Spec::user`]; `None` for the container's user.
+    /// The user that the exec process runs as, in the format of [`Spec::user`]; `None` for the container's user.
     pub user: Option<String>,
-    /// Absolute and normalized; `None` for the container's working directory.
+    /// The exec's working directory, absolute and normalized; `None` for the container's.
     pub working_dir: Option<PathBuf>,
     /// How stdin is connected.
     pub stdin: Stdin,
@@ -447,6 +448,6 @@ pub struct ExecPlacement {
     pub passwd: String,
     /// The container's `/etc/group`; empty when there is none.
     pub group: String,
-    /// As in [`Placement::cgroup_parent`].
+    /// The engine's default parent cgroup, relative to the hierarchy root.
     pub cgroup_parent: String,
 }

@@ -16,11 +16,11 @@ pub use endpoint::{Endpoint, Endpoint6, ServicePort};
 /// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;
 
-/// A complete container start plan. It is passed to the keeper and stored in the container's record, so that
-/// its host changes can be undone later.
+/// A complete container start plan. It is passed to the keeper (container shim) and stored in the container's
+/// record, so that its host changes can be undone later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Always [`PLAN_VERSION`].
+    /// The plan's format version; always [`PLAN_VERSION`].
     pub version: u32,
     /// The container's id: letters, digits, `_`, `-` and `.`.
     pub id: String,
@@ -70,11 +70,11 @@ pub enum HostStep {
     /// Writes the container's `hosts`, `hostname` or `resolv.conf`. An existing file keeps its inode, since
     /// it may be bind-mounted.
     WriteFile {
-        /// An absolute path whose parent directory exists.
+        /// Absolute path of the file to write; its parent directory must exist.
         path: PathBuf,
-        /// Permission bits.
+        /// Permission bits of the file.
         mode: u32,
-        /// The whole content.
+        /// The complete content of the file.
         content: String,
         /// The owner's UID and GID; root if `None`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,9 +83,9 @@ pub enum HostStep {
     /// Sets an SELinux label recursively. Does not follow symlinks or cross mounts, and skips filesystems
     /// without label support.
     Relabel {
-        /// An absolute path. Symlinks within this path are resolved.
+        /// Absolute path to relabel. Symlinks within this path itself are resolved.
         path: PathBuf,
-        /// The label.
+        /// The SELinux label to set.
         label: String,
     },
     /// Creates a cgroup directory.
@@ -104,18 +104,18 @@ pub enum HostStep {
     },
     /// Writes one value to a control file, in one write.
     WriteCgroup {
-        /// The control file.
+        /// Path of the cgroup control file.
         path: PathBuf,
-        /// The value.
+        /// The value to write to the cgroup control file.
         value: String,
     },
     /// Denies access to all devices except those in `rules`.
     DeviceRules {
         /// The container's cgroup directory; on v1, in the devices hierarchy.
         path: PathBuf,
-        /// The enforcement mechanism.
+        /// How the device rules are enforced: cgroup v1 files or a BPF program.
         by: DeviceControl,
-        /// The allow rules.
+        /// The devices that the container may access.
         rules: Vec<DeviceRule>,
     },
     /// Binds a host port and holds the socket, so that no other process can take it.
@@ -160,7 +160,7 @@ pub enum HostStep {
         host_address: IpAddr,
         /// The host port.
         host_port: u16,
-        /// The container's address, of the same family.
+        /// The container's IP address, of the same IP family as `host_address`.
         address: IpAddr,
         /// The container's port.
         port: u16,
@@ -214,9 +214,9 @@ pub enum DeviceKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// TCP
+    /// A TCP port.
     Tcp,
-    /// UDP
+    /// A UDP port.
     Udp,
 }
 
@@ -294,7 +294,8 @@ pub enum StageStep {
     ReadonlyRoot,
     /// Opens the container's `/dev/null` as standard input.
     NullInput,
-    /// Allocates a PTY as the process's stdio and controlling terminal. The keeper receives the master side.
+    /// Allocates a PTY as the process's stdio and controlling terminal. The keeper (container shim) receives
+    /// the master side.
     Terminal {
         /// The initial terminal size.
         size: TerminalSize,
@@ -315,7 +316,7 @@ pub enum StageStep {
     Sysctl {
         /// The path below `/proc/sys`, with slashes: `net/ipv4/ip_forward`.
         name: String,
-        /// The value.
+        /// The value to write to the sysctl.
         value: String,
     },
     /// Makes a path under `/proc` or `/sys` read-only. Missing paths are skipped.
@@ -340,7 +341,7 @@ pub enum StageStep {
     Rlimit(Rlimit),
     /// Sets `oom_score_adj`, which is 0 without this step.
     OomScoreAdj {
-        /// From -1000 to 1000.
+        /// The `oom_score_adj` value, from -1000 to 1000.
         value: i32,
     },
     /// Sets the umask.
@@ -350,19 +351,19 @@ pub enum StageStep {
     },
     /// Sets the SELinux label of the command's process and of its keyring.
     ProcessLabel {
-        /// The label.
+        /// The SELinux label of the process.
         label: String,
     },
     /// Sets the SELinux label of a directory whose filesystem does not support the `context=` mount option.
     FileLabel {
         /// The directory to label.
         path: PathBuf,
-        /// The label.
+        /// The SELinux label of the directory.
         label: String,
     },
     /// Runs the command under an AppArmor profile, which must be loaded.
     AppArmorProfile {
-        /// The profile name.
+        /// The AppArmor profile name.
         profile: String,
     },
     /// Changes to the working directory, creating it as root if it is missing.
@@ -472,11 +473,11 @@ pub struct NewMount {
 pub struct Node {
     /// The node's path in the container.
     pub path: PathBuf,
-    /// Permission bits.
+    /// Permission bits of the device node.
     pub mode: u32,
-    /// Major number.
+    /// The device's major number.
     pub major: u32,
-    /// Minor number.
+    /// The device's minor number.
     pub minor: u32,
     /// A block device, not a character device.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -510,9 +511,9 @@ pub struct HostMount {
 pub struct Rlimit {
     /// The kernel's number (`RLIMIT_*`).
     pub resource: u32,
-    /// The soft limit; [`u64::MAX_VERSION_FLAG`] for unlimited.
+    /// The soft limit; [`u64::MAX`] for unlimited.
     pub soft: u64,
-    /// The hard limit; [`u64::MAX_VERSION_FLAG`] for unlimited.
+    /// The hard limit; [`u64::MAX`] for unlimited.
     pub hard: u64,
 }
 
@@ -557,9 +558,9 @@ pub struct MountFlags {
 /// One option of a file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountOption {
-    /// The name.
+    /// The mount option's name.
     pub key: String,
-    /// The value; a flag has none.
+    /// The mount option's value; `None` for a flag.
     pub value: Option<String>,
 }
 

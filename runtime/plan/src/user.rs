@@ -24,9 +24,9 @@ pub(crate) struct Account {
 /// The contents of a container's account files.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Accounts<'a> {
-    /// `/etc/passwd`
+    /// The contents of the container's `/etc/passwd`.
     pub(crate) passwd: &'a str,
-    /// `/etc/group`
+    /// The contents of the container's `/etc/group`.
     pub(crate) group: &'a str,
 }
 

@@ -65,7 +65,7 @@ fn features(v2: bool) -> HostFeatures {
         node_list: "0".to_owned(),
         memory_total: 1 << 33,
         last_capability: 40,
-        // All but SYS_RESOURCE.
+        // The bounding set has every capability except `CAP_SYS_RESOURCE`.
         bounding: 0x1ff_ffff_ffff & !(1 << 24),
         seccomp: true,
         apparmor: None,

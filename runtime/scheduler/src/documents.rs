@@ -8,12 +8,13 @@ use serde_json::Value;
 
 use crate::rule::Rule;
 
-/// The lease value of a host whose process has exited while its containers keep running. No containers move
-/// to or from such a host.
+/// The value that a host writes to its lease key when its daemon exits but its containers keep running. No
+/// containers move to or from such a host.
 pub const AWAY: &str = "away";
 
-/// The host attribute that advertises support for [`Handover`]. Until all hosts have it, a planned move
-/// removes the old instance first.
+/// The host attribute that advertises support for [`Handover`], in which a moved container is created on its
+/// new host before the old one stops. Until all hosts have it, a drain or rebalance removes the old container
+/// first.
 pub const HANDOVER_ATTRIBUTE: &str = "handover";
 
 /// The labels and the availability that operators have given a host.
@@ -22,7 +23,7 @@ pub struct Settings {
     /// The settings exposed to clients.
     #[serde(flatten)]
     pub host: HostSettings,
-    /// The index of the write that last set the availability, if only labels have changed since.
+    /// The store index of the write that last set the host's availability, if only its labels have changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub availability_index: Option<u64>,
 }
@@ -44,7 +45,7 @@ pub struct Request {
     pub constraints: Vec<Rule>,
     /// Affinity rules on a host's containers and images.
     pub affinities: Vec<Rule>,
-    /// The locations, at request time, of the host-local resources that the container uses.
+    /// Which hosts had the container's volumes, networks and other host-local resources when it was requested.
     pub pins: Vec<Pin>,
     /// Whether the container is rescheduled when its host is lost.
     pub reschedule: ReschedulePolicy,
@@ -101,7 +102,8 @@ pub enum LocalResource {
     Host,
 }
 
-/// The location, at request time, of a host-local resource that the request refers to.
+/// A host-local resource that a create request uses, such as a volume or bridge network, and the hosts that
+/// had it at request time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
     /// The host-local resource.
@@ -128,13 +130,13 @@ pub enum ReschedulePolicy {
     Never,
 }
 
-/// A container's assignment to a host. Registration writes are conditional on this exact serialized value, so
-/// do not add fields.
+/// A container's assignment to a host. Service discovery writes compare against this exact serialized value,
+/// so do not add fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The host's id.
     pub host: String,
-    /// Starts at 1 and increases with each move.
+    /// The placement's generation: starts at 1 and increases each time the container moves to another host.
     pub generation: u64,
 }
 
@@ -150,7 +152,7 @@ pub struct Plan {
     pub starts: bool,
     /// The ports dynamically allocated on the previous host are free on the new one.
     pub keeps_ports: bool,
-    /// The reported instance was evicted: the container cannot go back to it.
+    /// Whether the container's instance on its previous host was evicted, so that the move cannot be reverted.
     pub is_final: bool,
     /// The standby host, which prefetches the image; empty if there is none.
     pub standby: String,
@@ -160,15 +162,17 @@ pub struct Plan {
     pub waits: String,
     /// Why the container remains on a host that it was asked to leave.
     pub stays: String,
-    /// In a [`Handover`]: the ids of all containers that move together.
+    /// During a drain or rebalance move: the ids of all containers that move together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handover: Vec<String>,
-    /// The generation of an aborted move. It is never reused, because a backup may hold an eviction for it.
+    /// The placement generation of an aborted move to another host. It is never reused, because a backup may
+    /// still hold an order to remove the container instance of that generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aborted_generation: Option<u64>,
 }
 
-/// An agent's report that its host has the current instance of a container. Every other instance has an eviction.
+/// A host's report that it has the current instance of a container. Any instance on another host has been
+/// ordered to be removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The placement that the instance was created for.
@@ -202,7 +206,7 @@ pub struct ContainerStatus {
     pub chosen_ports: BTreeSet<String>,
     /// The engine's warnings from creating the container.
     pub warnings: Vec<String>,
-    /// Client updates since the original request, for the agent that creates the next instance.
+    /// Changes that clients made to the container after creating it, to reapply when it is recreated on another host.
     pub changes: Value,
     /// Whether the container is ready for requests.
     pub health: Health,
@@ -227,8 +231,8 @@ pub enum Health {
     Unhealthy,
 }
 
-/// The progress of a planned move. The new host writes this when it has created its instance. If the move is aborted, the old host
-/// deletes it when its own instance runs again.
+/// The progress of a container's move in a drain or rebalance. The new host writes this once it has created
+/// the container. If the move is aborted, the old host deletes it once the container runs there again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     /// The old instance is stopped and unregistered, or its host is lost: the new one may start.
@@ -250,7 +254,8 @@ pub struct StoredStatus {
     /// The status reported by the host.
     #[serde(flatten)]
     pub host: HostStatus,
-    /// The short ids of the host's placed containers. Their own documents are more recent than this status.
+    /// The short ids of the containers that the scheduler placed on this host. For these, the per-container
+    /// records in the store are more recent than this host status.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub placed: BTreeSet<String>,
 }
@@ -279,10 +284,12 @@ pub struct HostFaults {
     pub images: BTreeMap<String, String>,
     /// Hosts that hold a lease but that this host cannot connect to.
     pub unreachable: BTreeSet<String>,
-    /// Ids of placed containers that collide with local containers, which the host kept when it left the cluster.
+    /// Ids of cluster containers that cannot move to this host, because it has a local container with the
+    /// same id, kept from when it left the cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub strays: BTreeSet<String>,
-    /// The host's store failed to become a member, so other gateways are preferred for promotion.
+    /// Whether this host failed to become a store (Raft) member, so that other non-member hosts are preferred
+    /// for promotion.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_as_member: bool,
 }
@@ -306,11 +313,12 @@ pub struct Failure {
     /// The store index of the placement that failed.
     #[serde(rename = "place")]
     pub placement: u64,
-    /// The HTTP status. Below 500, every host would return the same error.
+    /// The HTTP status of the failure. Below 500 it is a client error, which every other host would return too.
     pub status: u16,
     /// The engine's error message.
     pub message: String,
-    /// The host only predicts that the container cannot start, and would create it if asked again.
+    /// Whether the failure is only the host's prediction that the container could not start. On a second
+    /// attempt, the host creates it anyway.
     #[serde(default)]
     pub is_soft: bool,
 }
@@ -320,8 +328,9 @@ pub struct Failure {
 pub struct Eviction {
     /// The generation to evict; an instance of a later generation is kept.
     pub generation: u64,
-    /// The store had no record of the container's creation. If a client has started the instance, the store
-    /// must have been restored from a backup, so the instance is kept and reclaimed.
+    /// Whether the store had no record that the container was ever created. If a client has started it
+    /// nevertheless, the store must have been restored from a backup, so the host keeps the container and
+    /// re-adds it to the store.
     #[serde(default)]
     pub is_unmade: bool,
     /// A client has asked to remove the container's anonymous volumes too (`rm -v`).
@@ -355,6 +364,6 @@ pub struct Rejection {
 pub struct SchedulerRole {
     /// The scheduler's host.
     pub host: String,
-    /// The value of that host's lease, which changes on every restart.
+    /// The value of the scheduler host's lease key, which changes on every daemon restart.
     pub lease: String,
 }

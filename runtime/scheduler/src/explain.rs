@@ -45,7 +45,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
     rows.collect()
 }
 
-/// The last rejection of a request for this name.
+/// Explains the latest rejected create request for this container name.
 #[must_use]
 pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
     let rejections = state.rejections.iter().filter(|(_, rejection)| rejection.name == name);
@@ -60,7 +60,8 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
 
 /// Whether the scheduler has evaluated the container since its host's settings last changed.
 fn is_plan_current(state: &State, container: &Container) -> bool {
-    // An older scheduler does not write an unchanged plan again.
+    // Older scheduler versions do not rewrite an unchanged scheduling decision after a host's settings
+    // change, so skip the index comparison unless all hosts are new enough.
     let settings = container
         .host()
         .and_then(|host| state.settings.get(host))

@@ -39,8 +39,8 @@ impl<'a> GroupMember<'a> {
         self.is_running() && (self.observed.restarts || self.request.reschedule == ReschedulePolicy::Always)
     }
 
-    /// Whether a planned move starts the container on the new host. A `--rm` container is excluded, because a
-    /// client is waiting for it.
+    /// Whether a drain or rebalance starts the container on the new host. A `--rm` container is excluded,
+    /// because a client is waiting for it to exit.
     pub(crate) fn starts_after_handover(&self) -> bool {
         self.fails_over() || self.container.is_settled() && self.is_running() && !self.observed.is_temporary
     }
@@ -59,7 +59,7 @@ pub(crate) struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// The oldest member; there is always one.
+    /// The oldest container of the group, which is never empty.
     pub(crate) fn first(&self) -> GroupMember<'a> {
         self.members[0]
     }
@@ -84,7 +84,7 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// A running member with `--rm`: a planned move would stop it, and so remove it.
+    /// Finds a running `--rm` container in the group. Moving the group to another host would stop it, and so remove it.
     pub(crate) fn auto_remove_member(&self) -> Option<&GroupMember<'a>> {
         self.members
             .iter()

@@ -30,7 +30,7 @@ pub(crate) enum HostCheck<'a> {
     Memory(u64),
     Cpus(u64),
     Ports(Vec<&'a str>),
-    /// Classic Swarm's label `containerslots`.
+    /// The host must have this many free container slots, as limited by classic Swarm's `containerslots` label.
     Slots(usize),
     Images,
 }
@@ -39,7 +39,7 @@ pub(crate) enum HostCheck<'a> {
 #[derive(Debug)]
 pub(crate) struct PlacementQuery<'a> {
     members: Vec<(&'a str, &'a Container, &'a Request)>,
-    /// Containers whose reserved resources count as free: the members and the containers they replace.
+    /// Containers whose reserved resources count as free: those being placed, and those that they replace.
     replaced: Vec<&'a Container>,
     /// Filters applied before the requests' own constraints.
     pub(crate) filters: Vec<HostCheck<'a>>,
@@ -56,7 +56,8 @@ pub(crate) struct HostSelection<'a> {
     pub(crate) host: Option<&'a str>,
     /// Each condition that excluded hosts, with the names of those hosts.
     pub(crate) reasons: Vec<String>,
-    /// A host was excluded by a condition that a very recent container removal may have changed.
+    /// Whether a host was excluded by a check, such as free memory or ports, that may pass once a recent
+    /// container removal is reported.
     pub(crate) may_change: bool,
 }
 

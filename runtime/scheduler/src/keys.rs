@@ -3,7 +3,7 @@
 //! | key | content | written by |
 //! |---|---|---|
 //! | `hosts/HOST`, `leases/HOST`, `status/HOST` | a host's description, liveness lease and status | its agent |
-//! | `registrations/HOST` | the key of the lease that the host's registrations are attached to | its announcer |
+//! | `registrations/HOST` | the key of the lease that the host's service discovery entries are attached to | the host's announcer, which writes those entries |
 //! | `restored/HOST` | marks the host's records as restored from a backup and unconfirmed | `berth restore`; the agent deletes it |
 //! | `settings/HOST`, `strategy` | operator settings | any host |
 //! | `membership` | the host that joined last; a condition for writes that depend on the list of hosts | the host that admits it |
@@ -24,7 +24,7 @@
 
 use berth_wire::cluster::DIRECTORY;
 
-/// The key of a document about a host, a name or a rejection.
+/// Builds the store key `DIRECTORY/kind/id`, for example of a host's lease or status.
 #[must_use]
 pub fn document_key(kind: &str, id: &str) -> String {
     format!("{DIRECTORY}/{kind}/{id}")

@@ -1,8 +1,8 @@
 //! Fencing deadlines for containers that must never run on two hosts at once.
 //!
-//! Another host starts such a container only after this host has removed its instance or lost its lease. So
-//! an instance may run while the lease is guaranteed valid, provided the cluster state has shown the
-//! container on this host since the lease last may have expired.
+//! Another host starts such a container only after this host has removed it or lost its lease. So the
+//! container may run here while the lease is guaranteed valid. If the lease may have expired at some point,
+//! the cached cluster state must first confirm that the container is still assigned here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,10 +39,11 @@ pub struct LeaseWrite {
 pub struct LeaseClock {
     /// The lease is guaranteed valid until this time.
     valid_until: Duration,
-    /// The index of the write since which the lease has been continuously valid; `None` once the cached state
-    /// has reached it.
+    /// The store index of the write that reacquired the lease; `None` once the cached cluster state has
+    /// caught up to it.
     awaited_index: Option<u64>,
-    /// The containers, with generations, that the state has shown on this host since the lease was reacquired.
+    /// The containers (id and generation) that the cached cluster state has assigned to this host since its
+    /// lease was reacquired.
     held: BTreeSet<(String, u64)>,
 }
 
@@ -88,12 +89,13 @@ impl LeaseClock {
         self.awaited_index.is_none() && now < self.valid_until
     }
 
-    /// The current fencing deadline, by which the instance must be killed; zero if it may not start. Earlier
-    /// results stay valid.
+    /// The time by which the container must be killed unless the host's lease is renewed; zero if it may not
+    /// start. Deadlines returned earlier stay valid.
     pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.observe(state);
         let instance = (id.to_owned(), generation);
-        // An instance being handed over keeps its deadline so that it can stop gracefully; the new host waits for it.
+        // A container that is being moved to another host keeps its fencing deadline so that it can stop
+        // gracefully; the new host waits for it to stop.
         if self.held.contains(&instance) || self.awaited_index.is_none() && may_run(state, agent, id, generation) {
             self.held.insert(instance);
             return self.valid_until;

@@ -10,8 +10,9 @@ use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::{ResourceLedger, reserved_resources};
 use crate::state::State;
 
-/// Proposes moves of groups that would fail over, such that each target ends up with fewer containers than
-/// the source had. Proposes none under `binpack`, which is unbalanced by design.
+/// Proposes moving container groups to less loaded hosts. Only groups eligible for failover move, and only if
+/// the target ends up with fewer containers than the source had. Proposes nothing under `binpack`, which is
+/// unbalanced by design.
 #[must_use]
 pub fn rebalance(state: &State) -> Vec<MoveRow> {
     if state.strategy == Strategy::Binpack {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   placed here ─► (if moved: fetch the image) ─► claim ─► create ─► report ─► (if moved: start) ─► report each change
-//!   in a planned move: see `handover`
+//!   moved to another host by a drain or rebalance: see the `handover` module
 //!   evicted ─► remove ─► confirm             removed by a client ─► delete its keys in the store ─► drop the record
 //!   exists locally but not in the store (a backup was restored) ─► reclaim it
 //! ```
@@ -33,10 +33,10 @@ pub struct Instance {
     pub uploads: Arc<Vec<Upload>>,
     /// The current status; `None` if a client has removed the container.
     pub observed: Option<ContainerStatus>,
-    /// The placement index of a planned move that has not taken effect. Until it starts, such an instance can
-    /// be removed without an eviction.
+    /// If this instance was created for a drain or rebalance move that has not completed: the store index of
+    /// that placement. Until it starts, the host may remove it without an eviction order.
     pub staged: Option<u64>,
-    /// The placement index of the last planned move that started stopping this instance.
+    /// The store index of the placement for the last drain or rebalance move that began stopping this container.
     pub stopped_for: Option<u64>,
 }
 
@@ -73,7 +73,8 @@ impl LocalState {
     /// Whether an aborted move stopped the container, or is stopping it, and it has not restarted since. A
     /// container that exited on its own stays stopped.
     fn is_interrupted(&self, id: &str, container: &Container) -> bool {
-        // Every aborted move finishes by writing a new report.
+        // Every aborted move to another host ends with a new status report, so a stop that is newer than the
+        // report belongs to the current move.
         let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
         let is_stopped_by_move =
             container.is_old_instance_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
@@ -108,7 +109,8 @@ pub enum ReconcileStep {
     Create,
     /// Start the container.
     Start,
-    /// Set [`Instance::stopped_for`] and stop the container without removing it.
+    /// Stop the container for a move to another host, without removing it, and record that in
+    /// [`Instance::stopped_for`].
     Stop,
     /// Send this transaction once this host has deregistered the container.
     Release(Transaction),
@@ -116,7 +118,8 @@ pub enum ReconcileStep {
     Confirm(Transaction),
     /// Record this failure in [`LocalState::failures`].
     Fail(Failure),
-    /// Clear [`Instance::staged`].
+    /// The container's move to this host has completed: clear [`Instance::staged`], so that the instance is
+    /// no longer provisional.
     Adopt,
     /// Stop and remove the container if it exists, and delete the local record.
     Remove,
@@ -131,7 +134,8 @@ pub struct Agent<'a> {
     pub lease: &'a str,
 }
 
-/// Whether the cluster has moved or removed the container. A superseded instance is neither registered nor listed.
+/// Whether the cluster has moved or removed the container. Such a leftover instance is omitted from service
+/// discovery and container lists.
 #[must_use]
 pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
     let placement = state
@@ -265,8 +269,8 @@ impl Agent<'_> {
         placement.is_some_and(|placement| placement.host == self.host && placement.generation == instance.generation)
     }
 
-    /// Handles an instance with neither a report nor an eviction: a client removed it, or the store was
-    /// restored from a backup.
+    /// Handles a local container that the store neither records on this host nor orders removed: a client
+    /// removed it, or the store was restored from a backup.
     fn reconcile_unknown_instance(
         &self,
         state: &State,
@@ -278,11 +282,12 @@ impl Agent<'_> {
             return ReconcileStep::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
-        // A later generation wins if it can replace this one. An instance created from a restored request has
-        // no client to start it.
+        // If another live host has a later generation of this container, that one wins, unless it was never
+        // started and this one was: a container created from a restored request has no client to start it.
         let is_later = other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
-        // A move that never took effect was aborted, if the old host has confirmed since the restore that its instance runs.
+        // After a restore, treat an unfinished move to this host as aborted if the old host has since
+        // confirmed that the container runs there.
         let is_aborted = instance.staged.is_some()
             && state.restored.contains_key(self.host)
             && !state.is_unconfirmed(container)
@@ -299,7 +304,8 @@ impl Agent<'_> {
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
-        // Evictions written after the backup are lost, and a host that was offline has not carried out its evictions.
+        // Evict earlier generations of the container again: the restore lost evictions written after the
+        // backup, and an offline host has not carried them out.
         let mut evicted = BTreeMap::new();
         if let Some(earlier) = instance.generation.checked_sub(1).filter(|earlier| *earlier > 0) {
             evicted.extend(
@@ -351,8 +357,8 @@ impl Agent<'_> {
     fn delete_records(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> ReconcileStep {
         let mut writes = self.new_transaction();
         writes.if_unchanged(id, container).evict_move_target(id, container);
-        // Until this host confirms its containers after a restore, the client may only have removed an
-        // instance that it knew was superseded.
+        // Evict the container on other restored hosts too, but only once this host has confirmed its
+        // containers after the restore. Before that, the client may have removed just an outdated duplicate.
         if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
             writes.evict_on_restored_hosts(state, id, false);
         }
@@ -423,7 +429,8 @@ impl Agent<'_> {
             observed.run_state == RunState::Created,
         );
         if needs_start {
-            // Report it as running, so that the next host starts it if this one is lost before the start.
+            // Report the moved container as running before it starts, so that it still fails over if this
+            // host is lost before the start.
             (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         } else if is_unstarted && container.run_state() == RunState::Ended {
             // The container exited before it moved, and the scheduler has reserved nothing for it.

@@ -20,7 +20,7 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
         state.apply(key, Some(value), 0);
     }
     let mut writes = TransactionBuilder::default();
-    // The token may have been revoked since. `berth up` creates a new one.
+    // Delete the join token, which may have been revoked since the backup. `berth up` creates a new one.
     let token = keys::document_key("tokens", "join");
     if backup.contains_key(&token) {
         writes.delete(token);
@@ -38,7 +38,8 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
             writes.set(keys::document_key("settings", host), &paused);
         }
     }
-    // A host that created a container after the backup will reclaim it.
+    // Drop requests for containers that did not exist yet at backup time. A host that has created one since
+    // will re-add it to the store.
     for (id, container) in &state.containers {
         if container.observed().is_none() {
             writes.delete_container(id);

@@ -6,9 +6,9 @@
 //!     └──(another host has written it)── decides, on condition of the key's index ◄──(sees it)───┘
 //! ```
 //!
-//! A scheduler that sees its own key has seen every write of its predecessors, and their later writes are
-//! rejected. So when a write's outcome is unknown, it rewrites the key: that write is then either in the
-//! state or can never apply.
+//! Once a scheduler sees its own write to the `scheduler` key, it has seen every write of its predecessors,
+//! and their later writes are rejected. So when a transaction's outcome is unknown, it rewrites that key: the
+//! transaction is then either visible in the cached state or can never apply.
 
 mod handover;
 mod moves;

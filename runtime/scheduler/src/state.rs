@@ -1,8 +1,8 @@
 //! A host's cached view of all keys under the cluster directory. Cloning is cheap.
 //!
-//! A transaction's keys arrive one at a time, so the state may reflect only part of it. Transactions order
-//! their writes accordingly: an eviction before the report that replaces an instance, and a plan before its
-//! placement.
+//! A transaction's keys arrive one at a time, so the cached state may reflect only part of it. Transactions
+//! therefore order their writes: the old container instance's eviction before the new one's report, and the
+//! scheduler's `plan` key before its `place` key.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::documents::{
 pub struct Stored<T> {
     /// The store index of the write.
     pub index: u64,
-    /// The document.
+    /// The parsed value of the store key.
     pub value: Arc<T>,
 }
 
@@ -51,7 +51,7 @@ pub struct Container {
     pub request: Option<Stored<Request>>,
     /// The assigned host.
     pub placement: Option<Stored<Placement>>,
-    /// The scheduler's other decisions and explanations.
+    /// The scheduler's decisions besides the host assignment, such as the standby host, and its reasons.
     pub plan: Option<Stored<Plan>>,
     /// The agent's report on the current instance.
     pub report: Option<Stored<Report>>,
@@ -61,7 +61,7 @@ pub struct Container {
     pub order: Option<Stored<MoveOrder>>,
     /// The progress of a planned move.
     pub handover: Option<Stored<Handover>>,
-    /// Files to copy into each new instance.
+    /// Files that Compose copied into the container, to copy again whenever it is recreated on another host.
     pub uploads: Option<Stored<Vec<Upload>>>,
 }
 
@@ -72,13 +72,13 @@ pub enum ContainerState {
     Pending,
     /// A new host is assigned but has not claimed the container.
     Assigned,
-    /// In a planned move: the old host keeps its instance until the new host runs another one.
+    /// Being moved by a drain or rebalance: the old host keeps the container until it runs on the new host.
     HandingOver,
     /// The host has claimed the container but not created an instance yet.
     Creating,
     /// A planned move was aborted, and the old host starts its instance again.
     Resuming,
-    /// The assigned host has an instance.
+    /// The assigned host has created the container.
     Settled,
 }
 
@@ -106,7 +106,7 @@ impl Container {
         self.state() == ContainerState::HandingOver
     }
 
-    /// In a planned move: the old instance is stopped.
+    /// Whether a container that is being moved by a drain or rebalance has stopped on its old host.
     pub(crate) fn is_old_instance_stopped(&self) -> bool {
         self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
     }
@@ -264,7 +264,7 @@ pub struct State {
     pub status: OrdMap<String, Arc<StoredStatus>>,
     /// The value of each host's lease.
     pub leases: OrdMap<String, String>,
-    /// For each host, the key of the lease that its registrations are attached to.
+    /// For each host, the key of the lease that its service discovery entries are attached to.
     pub registrations: OrdMap<String, Stored<String>>,
     /// Operator settings for each host.
     pub settings: OrdMap<String, Stored<Settings>>,
@@ -272,7 +272,7 @@ pub struct State {
     pub strategy: Strategy,
     /// The active scheduler.
     pub scheduler: Option<Stored<SchedulerRole>>,
-    /// The containers requested through the cluster socket.
+    /// The containers created through the cluster-wide Docker API socket, by id.
     pub containers: OrdMap<String, Container>,
     /// Pending evictions, by host id and container id.
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
@@ -388,7 +388,8 @@ impl State {
             .is_some_and(|host| self.restored.contains_key(host))
     }
 
-    /// The lost host of a container, if it has not corrected its records since a restore.
+    /// The container's host, if it is down and has not confirmed its containers since the store was restored
+    /// from a backup.
     pub(crate) fn unconfirmed_lost_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
         let mut hosts = container.host().into_iter().chain(container.instance_host());
         hosts.find(|host| self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host))
@@ -439,7 +440,8 @@ impl State {
         })
     }
 
-    /// Like `containers_listed_on`, but for a lost host also excludes containers that have failed over.
+    /// The containers in a host's last status, except those since removed or, if the host is lost, failed
+    /// over to another host.
     pub fn containers_remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
         self.containers_listed_on(host).filter(move |container| {
             let active = self.containers.get(&container.id).and_then(Container::active_host);

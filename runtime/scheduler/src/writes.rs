@@ -290,7 +290,7 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
     writes.set(key, &uploads).build()
 }
 
-/// The fencing condition for registering a container instance: its placement must be unchanged.
+/// The transaction condition for adding a container to service discovery: its host assignment must be unchanged.
 #[must_use]
 pub fn fence(id: &str, placement: &Placement) -> Condition {
     Condition {

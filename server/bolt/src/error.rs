@@ -15,9 +15,9 @@ pub enum ReadError {
     /// The file is truncated.
     #[error("the file is truncated: it has {bytes} of {expected} bytes")]
     Truncated {
-        /// The actual size of the database.
+        /// The actual size of the database, in bytes.
         bytes: u64,
-        /// The minimum expected size.
+        /// The minimum expected size of the database, in bytes.
         expected: u64,
     },
     /// The database has no trailing SHA-256.

@@ -14,7 +14,8 @@ use crate::records::{
     USERS, Version, read_revision,
 };
 
-/// A database's size is a multiple of this, so the remainder shows whether a checksum follows.
+/// A bbolt database's size is a multiple of this sector size, so a remainder in the file size shows that a
+/// checksum is appended.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 

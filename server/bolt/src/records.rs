@@ -64,9 +64,9 @@ pub struct Tables {
     pub leases: Vec<Lease>,
     /// Whether authentication is enabled.
     pub is_auth_enabled: bool,
-    /// The users.
+    /// The etcd auth users.
     pub users: Vec<User>,
-    /// The roles.
+    /// The etcd auth roles.
     pub roles: Vec<Role>,
 }
 
@@ -81,7 +81,7 @@ pub struct Lease {
     pub ttl: i64,
 }
 
-/// `authpb.User`.
+/// An etcd auth user (protobuf message `authpb.User`).
 #[derive(Clone, PartialEq, Message)]
 pub struct User {
     /// The user name.
@@ -93,12 +93,12 @@ pub struct User {
     /// The user's role names, sorted.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
-    /// Absent before etcd 3.4.
+    /// The user's options; absent in snapshots from before etcd 3.4.
     #[prost(message, optional, tag = "4")]
     pub options: Option<UserOptions>,
 }
 
-/// `authpb.UserAddOptions`.
+/// The options of an etcd auth user (protobuf message `authpb.UserAddOptions`).
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct UserOptions {
     /// The user logs in with a certificate only.
@@ -106,7 +106,7 @@ pub struct UserOptions {
     pub no_password: bool,
 }
 
-/// `authpb.Role`.
+/// An etcd auth role (protobuf message `authpb.Role`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Role {
     /// The role name.

@@ -29,10 +29,12 @@ const MAX_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
 /// The minimum credit for which a WINDOW_UPDATE is sent.
 const WINDOW_UPDATE_THRESHOLD: u32 = 32 << 10;
 
-/// Connection WINDOW_UPDATEs are withheld while the small requests in progress total more than this.
+/// Backpressure limit: connection WINDOW_UPDATEs are withheld while fully received small requests that await
+/// a response total more than this many bytes.
 const MAX_PENDING_BYTES: usize = 4 << 20;
 
-/// Bytes that a response, or a connection between two stall checks, must send to count as making progress.
+/// Minimum bytes sent to count as progress rather than a stall. Applies to each response, and to the whole
+/// connection between two stall checks.
 const PROGRESS_BYTES: usize = 16 << 10;
 
 /// A receive window, of the connection or of a stream.
@@ -82,14 +84,14 @@ struct Stream<S: Service> {
     is_complete: bool,
     /// Window credit granted by the client beyond the initial window, minus the bytes sent.
     credit: i64,
-    /// Whether the stream is in [`Calls::send_queue`].
+    /// Whether the stream is queued in [`Calls::send_queue`], waiting for send capacity.
     is_in_send_queue: bool,
     /// The number of stall checks that found unsent data since the stream last made progress.
     stalled_checks: u32,
     /// Bytes sent since the stream last counted as making progress.
     sent_since_progress: usize,
-    /// Request bytes received so far, tracked only if the call [completes
-    /// independently](Service::completes_independently).
+    /// Request bytes received so far, for backpressure. Tracked only for calls that [never wait for other
+    /// calls](Service::completes_independently).
     request_bytes: Option<usize>,
     deadline: Option<Pin<Box<Sleep>>>,
 }
@@ -121,7 +123,7 @@ pub(crate) struct Calls<S: Service> {
     unsent_bytes: usize,
     /// Request bytes that the calls have not read yet.
     pub(crate) unread: usize,
-    /// The sum of [`Stream::pending_bytes`].
+    /// Total bytes of fully received small requests that await a response; see [`Stream::pending_bytes`].
     pending: usize,
     pub(crate) longest_stall: u32,
     /// Response bytes sent since the last stall check.

@@ -6,7 +6,7 @@ use crate::hpack::{self, Literal};
 use berth_grpc::Status;
 use http::HeaderMap;
 
-/// Calls may add response data until this much is buffered.
+/// gRPC calls may add response data until the output buffer holds this many bytes.
 const MAX_RESPONSE_BUFFER_BYTES: usize = 128 << 10;
 /// With this much buffered, the server stops reading from the client, since each PING would add an ACK.
 const MAX_BUFFER_BYTES: usize = 2 * MAX_RESPONSE_BUFFER_BYTES;
@@ -24,7 +24,7 @@ enum PeerTableState {
     #[default]
     Empty,
     ContentType,
-    /// `content-type` and, as the newer entry, `grpc-status: 0`.
+    /// The client's HPACK dynamic table holds `content-type` and, as the newer entry, `grpc-status: 0`.
     Both,
     /// The client reduced its table size, and the server has yet to send the size update that disables the table.
     Shrunk,

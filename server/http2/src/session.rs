@@ -177,7 +177,7 @@ impl<S: Service> Session<S> {
             (..=kind::CONTINUATION, _) => {
                 return Err(Reason::Protocol.violation("frame type is not allowed on this stream"));
             }
-            // Extensions are ignored.
+            // Unknown frame types are protocol extensions, and are ignored.
             _ => {}
         }
         Ok(())

@@ -45,7 +45,7 @@ impl Builder {
         Ok(Builder { keyspace, last: None })
     }
 
-    /// Adds a lease. If `serial` is `None`, the next serial is assigned.
+    /// Adds a lease. `serial` is the sequence number of its grant; with `None`, the next one is assigned.
     pub fn add_lease(&mut self, id: i64, ttl: i64, serial: Option<u64>) -> Result<(), InvalidKeyspace> {
         let leases = &mut self.keyspace.leases;
         let is_valid = id != 0 && (1..=MAX_LEASE_SECONDS).contains(&ttl) && serial <= Some(leases.grants);

@@ -12,8 +12,8 @@ pub fn check_range(range: &RangeRequest) -> Result<(), Error> {
     is_known.then_some(()).ok_or(Error::InvalidSortOption)
 }
 
-/// Validates a transaction. The longest lists of a nested transaction and its enclosing ones may total at
-/// most `max_ops` operations.
+/// Validates a transaction. Each nesting level counts its longest list (compare, success or failure), and the
+/// sum along any nesting path must not exceed `max_ops`.
 pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     check_lists(txn, max_ops)?;
     if txn.success.len() == 1 && txn.failure.is_empty() && txn.success[0].request_txn.is_none() {

@@ -5,8 +5,8 @@ use crate::span::Span;
 use berth_etcd3::Error;
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 
-/// Comparing or hashing this many bytes costs as much as visiting one key. The result of applying log entries
-/// depends on this value.
+/// Comparing or hashing this many bytes costs as much as visiting one key. All members must use the same
+/// value, since it decides which transactions in the Raft log are rejected.
 pub(crate) const BYTES_PER_STEP: u64 = 256;
 
 /// An upper bound on a transaction's cost, covering both branches. It is deterministic for a given state.
@@ -14,12 +14,13 @@ pub(crate) const BYTES_PER_STEP: u64 = 256;
 pub struct Cost {
     /// The cost of keys visited by comparisons, and of bytes compared or retained.
     steps: u64,
-    /// Bytes of the values that `ignore_value` keeps, which count towards the quota again.
+    /// Bytes of existing values that `ignore_value` puts carry into a new key version, where they count
+    /// towards the storage quota again.
     kept_bytes: u64,
 }
 
 impl Cost {
-    /// False if the cost is zero in every state.
+    /// Whether the transaction's cost depends on the stored keys. If not, the cost is always zero.
     pub fn depends_on_state(txn: &TxnRequest) -> bool {
         let has_range = |txn: &TxnRequest| txn.compare.iter().any(|compare| !compare.range_end.is_empty());
         has_range(txn)

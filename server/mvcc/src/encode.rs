@@ -17,10 +17,12 @@ const fn bytes_tag(field: u8) -> u8 {
 /// The encoded `type` field of a delete event.
 const DELETE: [u8; 2] = [varint_tag(1), 1];
 
-/// Larger batches are not cached, because the cache would keep them in memory past their compaction.
+/// Size limit for caching an encoded batch of watch events. The cache would keep larger batches in memory
+/// even after compaction.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
 
-/// Encodes events. Caches the last shared batch, since the watches that share it are served consecutively.
+/// Encodes watch events as protobuf. Caches the last batch that several watches share, since those watches
+/// are served consecutively.
 #[derive(Debug, Default)]
 pub struct EventEncoder {
     changes: Arc<[Change]>,

@@ -9,7 +9,7 @@ use imbl::Vector;
 /// historical read undoes no more changes than a full scan visits keys.
 const MIN_CHECKPOINT_INTERVAL: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
 
-/// The number of changes freed per chunk.
+/// The number of history entries freed at a time when the history is dropped incrementally.
 const CHANGES_PER_CHUNK: usize = 1_024;
 
 /// A change to one key in one revision.
@@ -40,12 +40,13 @@ impl Change {
         }
     }
 
-    /// The accounted size of the new and previous versions together.
+    /// The bytes that the key's new and previous versions together count towards the storage quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes)
     }
 
-    /// The bytes that only the history retains for this change.
+    /// The bytes that compacting this change would free: the key's previous version, and the tombstone if it
+    /// is a delete.
     fn retained_bytes(&self) -> u64 {
         let tombstone = Some(&self.version).filter(|version| version.is_tombstone());
         self.previous.iter().chain(tombstone).map(Version::bytes).sum()

@@ -1,4 +1,4 @@
-//! The v3 keyspace state, and the two primitives that all writes are built on.
+//! The v3 keyspace state, and the two primitives behind all writes: starting a revision and recording a key version.
 
 use crate::history::{Change, History};
 use crate::lease::Leases;
@@ -30,13 +30,13 @@ pub struct Keyspace {
 /// Write counters since this member last loaded a snapshot. Used only for metrics; they may differ between members.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteCounts {
-    /// Keys written.
+    /// Number of keys written.
     pub puts: u64,
-    /// Delete operations.
+    /// Number of delete operations.
     pub deletes: u64,
-    /// Transactions, including standalone puts and deletes.
+    /// Number of transactions, including standalone puts and deletes.
     pub txns: u64,
-    /// Leases that expired.
+    /// Number of leases that expired.
     pub expired_leases: u64,
 }
 

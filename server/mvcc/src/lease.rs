@@ -12,7 +12,7 @@ pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
 /// The bytes that each lease counts towards the quota.
 const LEASE_BYTES: u64 = 200;
 
-/// A lease.
+/// An etcd v3 lease: its TTL and attached keys.
 #[derive(Clone, Debug)]
 pub struct Lease {
     /// The TTL in seconds, restarted by each renewal.

@@ -10,13 +10,16 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Bound;
 
-/// Keys fetched from the map per batch. A streamed range buffers no more, whatever its length.
+/// Number of keys fetched from the key index per batch. A streamed range read never buffers more than this,
+/// however large the range is.
 const KEYS_PER_BATCH: usize = 256;
 
-/// A read that visits more keys or undoes more changes than this would block other requests for too long.
+/// Maximum keys visited, or changes undone to reach a past revision, for a read to count as cheap. A larger
+/// read would block other requests for too long.
 const MAX_CHEAP_READ_STEPS: usize = 1_000;
 
-/// The approximate sizes of a map node (copied when a change is undone) and of a map entry.
+/// Approximate sizes of a tree node and of an entry in the copy-on-write key index. Used to estimate how much
+/// memory a read at a past revision copies.
 const MAP_NODE_BYTES: usize = 512;
 const MAP_ENTRY_BYTES: usize = 32;
 
@@ -27,9 +30,9 @@ pub struct RangeResult {
     pub count: i64,
     /// Whether the limit truncated the result.
     pub more: bool,
-    /// The number of keys and changes visited.
+    /// The cost of the read: the number of keys visited, plus the changes undone to reach a past revision.
     pub(crate) steps: u64,
-    /// The approximate bytes of the map that were copied for a historical read.
+    /// Approximate bytes of the copy-on-write key index that were copied to read at a past revision.
     copied_bytes: usize,
     keys_only: bool,
     buffered: VecDeque<Version>,
@@ -74,7 +77,7 @@ impl RangeResult {
         self.buffered.pop_front()
     }
 
-    /// The accounted size of the result's keys in a response.
+    /// The estimated size of the result's key-value pairs in a response, in bytes.
     pub(crate) fn bytes(mut self) -> u64 {
         let keys_only = self.keys_only;
         let left_out = |version: &Version| {
@@ -118,7 +121,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether a span has few enough keys to be cheap to read.
+    /// Whether a key range has few enough keys to be cheap to read.
     pub fn has_few_keys(&self, span: Span<'_>) -> bool {
         span.end.is_empty() || span.within(&self.live).nth(MAX_CHEAP_READ_STEPS).is_none()
     }

@@ -11,7 +11,7 @@ use berth_etcd3::kv::{
 use berth_etcd3::{Error, ResponseHeader};
 use std::cmp::Ordering;
 
-/// The size of one operation's response, excluding its keys.
+/// Estimated bytes that each operation adds to a transaction's response, not counting the key-value pairs it returns.
 const OPERATION_BYTES: u64 = 32;
 
 /// The result of a transaction.
@@ -26,8 +26,8 @@ pub struct TxnOutcome {
 /// The result of one operation in a transaction.
 #[derive(Clone, Debug)]
 pub enum OpResult {
-    /// A deferred range read: the keyspace snapshot and the request. Only the responding member evaluates it,
-    /// off the apply thread.
+    /// A range read that has not run yet: the keyspace snapshot to read from, and the request. Only the
+    /// member that responds to the client runs it, outside the thread that applies Raft entries.
     Range(Box<(Keyspace, RangeRequest)>),
     /// The previous version, if the put set `prev_kv`.
     Put(Option<Version>),
@@ -176,7 +176,8 @@ impl TxnOutcome {
         })
     }
 
-    /// The approximate memory size of the response. Each key or change visited by a range consumes one of `steps`.
+    /// Estimates the response's size in memory. `steps` is a work budget: range reads subtract one per key or
+    /// change visited, and the call fails if it runs out.
     pub fn response_bytes(&self, steps: &mut u64) -> Result<u64, Error> {
         let bytes = self.results.iter().map(|(_, result)| match result {
             OpResult::Range(read) => {

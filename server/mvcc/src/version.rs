@@ -8,7 +8,8 @@ use triomphe::ThinArc;
 /// A version's memory overhead beyond its key and value, including its entry in the index or history.
 const OVERHEAD_BYTES: u64 = 200;
 
-/// Shorter values are copied, because sharing one keeps the whole earlier version alive.
+/// Minimum size for a value to be shared between two versions of a key. Smaller values are copied, because
+/// sharing keeps the whole earlier version in memory.
 const MIN_SHARED_BYTES: usize = 1 << 10;
 
 /// A key's state at one revision; a tombstone if the key was deleted. Cloning is cheap.
@@ -18,7 +19,7 @@ pub struct Version(ThinArc<Header, u8>);
 #[derive(Debug)]
 struct Header {
     fields: VersionFields,
-    /// The earlier version that holds the value, if this one does not.
+    /// If the value is shared with an earlier version of the key, that version, which stores the bytes.
     value_owner: Option<Version>,
 }
 
@@ -61,8 +62,8 @@ impl Version {
         ))
     }
 
-    /// Creates a later version that shares this value, since a ten-byte `ignore_value` request could
-    /// otherwise copy a large one.
+    /// Creates a new version of the key with the same value, for a put with `ignore_value`. A large value is
+    /// shared, so that a tiny request cannot cause a large copy.
     pub(crate) fn with_same_value(&self, fields: VersionFields) -> Version {
         if self.value().len() < MIN_SHARED_BYTES {
             return Version::new(fields, self.value());

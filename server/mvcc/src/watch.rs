@@ -1,6 +1,6 @@
-//! Watches. Each is a cursor into the history: a synced watch reads its span's shared queue, and a lagging
-//! one scans the history until it catches up. So a slow reader needs no buffering, and no change is lost when
-//! switching between the two.
+//! v3 watches. Each watch is a cursor into the change history. A synced watch reads from a queue shared by
+//! all watches of the same key range; a lagging watch scans the history until it catches up. A slow reader
+//! therefore needs no buffer of its own, and no change is lost when a watch switches modes.
 
 mod feed;
 mod idle;
@@ -22,12 +22,12 @@ use summary::HistorySummary;
 /// Maximum changes scanned per call for a lagging watch; the scan then stops at the next revision boundary.
 const MAX_SCANNED_CHANGES: usize = 1_024;
 
-/// Maximum total bytes of compacted changes that queues retain for their readers. Beyond that, readers get a
-/// compaction error.
+/// Maximum total bytes of already compacted changes that stay queued for watches that have not read them yet.
+/// Beyond this limit, those watches get a compaction error.
 const MAX_RETAINED_BYTES: u64 = 16 << 20;
 
-/// Maximum work for dispatching one batch of changes to feeds. Beyond it, watches scan the history
-/// themselves, outside the event loop.
+/// Maximum key matching steps for distributing one batch of changes to the watch queues. If a batch needs
+/// more, each watch scans the history itself, outside the event loop.
 const MAX_DISPATCH_STEPS: usize = 16 << 20;
 
 /// A watch's key range, start revision and event filters.
@@ -76,13 +76,13 @@ pub struct WatchSlot(usize);
 pub struct Batch {
     /// The changes, possibly none. Watches that receive the same batch share it.
     pub changes: Arc<[Change]>,
-    /// The accounted size of the changes, including their previous versions.
+    /// The size of the changes in bytes, including the keys' previous versions.
     pub bytes: u64,
     /// With this batch, the watch has received everything up to this revision.
     pub through: i64,
     /// More changes are available; the owner must call again without waiting for a wake-up.
     pub more: bool,
-    /// The number of watches that received the last change in this span; 0 if this watch is lagging.
+    /// How many watches received the most recent change to this watch's key range; 0 if this watch is lagging.
     pub fanout: usize,
 }
 
@@ -95,8 +95,8 @@ pub struct WatchCompacted(pub i64);
 enum WatchCursor {
     /// The watch has received all changes.
     Idle,
-    /// The watch reads its feed's queue from this revision. If the feed has dropped that revision, the watch
-    /// is lagging.
+    /// The watch reads its key range's shared queue, starting at this revision. If the queue has dropped that
+    /// revision, the watch is lagging.
     Queued(i64),
     /// The watch is lagging, and scans the history from this revision.
     Behind(i64),
@@ -229,7 +229,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Frees compacted changes, except a limited amount for readers that are about to consume them.
+    /// Frees queued changes up to the compaction revision, but keeps up to [`MAX_RETAINED_BYTES`] for watches
+    /// that have not read them yet.
     fn compact(&mut self, revision: i64) {
         self.summary.compact(revision);
         let kept = self
@@ -247,8 +248,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Makes all watches scan the history instead of dispatching the revisions from `next` on, because those
-    /// arrived in a snapshot or are too many.
+    /// Marks all watches as lagging, so that they read revision `next` and later from the history. Used when
+    /// the new changes arrived in a snapshot or are too many to queue.
     fn mark_all_behind(&mut self, next: i64, mut wake: impl FnMut(&T)) {
         for (_, feed) in &mut self.feeds {
             feed.drop_all_readers();

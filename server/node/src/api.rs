@@ -1,4 +1,4 @@
-//! State, bodies, errors and authentication shared by the v2 and v3 APIs, the pages and the proxy.
+//! State, HTTP bodies, errors and authentication shared by the v2 and v3 APIs, the other HTTP endpoints and the proxy.
 
 pub(crate) mod auth;
 pub(crate) mod body;
@@ -63,7 +63,7 @@ impl App {
         App {
             name: config.name.clone(),
             member_id: format!("{:x}", handle.identity.member),
-            // Hexadecimal digits are always a valid value.
+            // Hexadecimal digits are always a valid header value, so the fallback is never used.
             cluster_id: HeaderValue::from_str(&cluster_id).unwrap_or(HeaderValue::from_static("0")),
             cors: Cors::new(&config.cors),
             host_whitelist: HostWhitelist::new(&config.host_whitelist),
@@ -76,7 +76,7 @@ impl App {
             costly_txns: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
-                // Hosts renew their peer certificates automatically.
+                // On a cluster host, do not monitor the peer certificate's expiry, because it is renewed automatically.
                 .filter(|(port, _)| *port == "clients" || config.hosts.is_none())
                 .filter_map(|(port, tls)| Some(CertificateExpiry::watch(port, tls.cert.as_deref()?)))
                 .collect(),

@@ -39,7 +39,7 @@ pub(crate) struct StalledResponse {
     evicted: oneshot::Receiver<()>,
 }
 
-/// The backlog charge for an undelivered event, released on drop.
+/// Counts an undelivered watch event's bytes towards the backlog limit until dropped.
 #[derive(Debug)]
 pub(crate) struct EventCharge {
     backlog: Arc<Backlog>,
@@ -55,8 +55,9 @@ impl Backlog {
         }
     }
 
-    /// Registers a stalled response. It counts for at most 3/5 of the limit, so that a large listing is
-    /// evicted by a second one but not by the next event.
+    /// Registers a response that its client has stopped reading. Its counted size is capped at 3/5 of the
+    /// backlog limit, so that a huge response is evicted by a second huge one, but not by a small watch
+    /// event.
     pub(crate) fn add_response(self: &Arc<Self>, bytes: usize) -> StalledResponse {
         let bytes = bytes.min(self.limit / 5 * 3);
         let mut entries = self.entries();
@@ -79,8 +80,9 @@ impl Backlog {
         }
     }
 
-    /// Charges an event once for all its watchers. Over the limit, evicts only the oldest stalled response,
-    /// because a closed connection frees its queued events with some delay.
+    /// Adds a watch event's size to the backlog, once for all its watchers. If that exceeds the limit, only
+    /// the oldest stalled response is evicted, because a closed connection takes a moment to free its queued
+    /// events.
     pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventCharge {
         let mut entries = self.entries();
         entries.bytes += bytes;

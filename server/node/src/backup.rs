@@ -43,7 +43,8 @@ const CHUNK_NUMBER_BYTES: usize = 8;
 const MAX_HEADER_BYTES: usize = 64 << 10;
 const END_BYTES: usize = 48;
 
-/// Bytes generated per read. This limits a backup's memory use beyond the state itself.
+/// Size of the blocks in which a backup is generated while it is downloaded. This limits the extra memory
+/// that a backup needs.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// A backup's metadata.

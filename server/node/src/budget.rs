@@ -9,7 +9,7 @@
 //! | large responses | [`response`] | they wait, and slow readers are closed |
 //! | old versions pinned by readers | [`pin`] | those readers are closed |
 //!
-//! A request acquires memory in table order, which prevents deadlocks.
+//! A request acquires memory from these shares in the order listed above, which prevents deadlocks.
 
 mod account;
 mod limit;
@@ -34,7 +34,7 @@ use std::time::Duration;
 /// How long a request waits for memory before failing with "too many requests".
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Total memory for detached tasks, and the overhead charged per task.
+/// Memory limit for all tasks that keep running after their client disconnects, and the overhead counted per task.
 const DETACHED_TASK_POOL_BYTES: usize = 2 << 20;
 const TASK_OVERHEAD_BYTES: usize = 4 << 10;
 
@@ -42,20 +42,21 @@ const TASK_OVERHEAD_BYTES: usize = 4 << 10;
 /// program itself.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryShares {
-    /// The keys of both APIs, with v3's history.
+    /// Memory for the v2 and v3 keys, including the v3 revision history.
     pub(crate) keys: u64,
-    /// The v2 event history.
+    /// Memory for the v2 event history.
     pub(crate) history: usize,
-    /// The Raft log between two snapshots. The same amount may be retained for slow followers, and appended
-    /// while a snapshot is written.
+    /// Memory for the Raft log entries between two snapshots. The log may use as much again for entries
+    /// retained for slow followers, and for entries appended while a snapshot is written.
     pub(crate) log: u64,
-    /// Old versions pinned by readers, which may also use the free part of the keys' share.
+    /// Memory for old store versions that readers keep alive. These may also use whatever is free of the
+    /// memory for keys.
     pinned: u64,
     pub(crate) connections: usize,
-    /// Size of each of the two request pools.
+    /// Size of each of the two memory pools for large request bodies (incremental and fallback).
     requests: usize,
-    /// Size of each of the two write pools. The pools of three members fit within the leader's limit on
-    /// uncommitted entries.
+    /// Size of each of the two memory pools for pending writes (small and large). Chosen so that the pending
+    /// writes of three members fit within the leader's limit on uncommitted entries.
     writes: usize,
     pub(crate) responses: usize,
     /// Maximum size of a response that is not streamed.
@@ -84,24 +85,26 @@ impl MemoryShares {
 pub(crate) struct Budget {
     pub(crate) shares: MemoryShares,
     accounts: account::Accounts,
-    /// Pool for large request bodies, charged incrementally as they arrive. Never waited on.
+    /// Memory pool for large request bodies, reserved incrementally as bytes arrive. Requests never wait for
+    /// this pool; they fall back to `uploads`.
     arrived: Pool,
     /// Fallback pool: reserves the entire remainder of a request body when the incremental pool is exhausted.
     uploads: Pool,
     pub(crate) small_writes: Pool,
     pub(crate) large_writes: Pool,
-    /// See [`Budget::detach`].
+    /// Memory pool for tasks that keep running after their client disconnects; see [`Budget::detach`].
     detached: Pool,
     responses: Pool,
     unsent: Mutex<response::UnsentResponses>,
     pins: Mutex<pin::Pins>,
-    /// The allowance shared by all unauthenticated connections.
+    /// The memory quota that all unauthenticated connections share.
     unauthenticated: account::ConnectionQuota,
     next_id: AtomicU64,
     /// Whether authentication is enabled. The event loop updates this and the following fields.
     pub(crate) requires_login: AtomicBool,
     pub(crate) history_bytes: AtomicUsize,
-    /// See [`berth_replica::Replica::snapshot_backlog`].
+    /// Bytes of log entries applied since the snapshot now being written was started; see
+    /// [`berth_replica::Replica::snapshot_backlog`].
     pub(crate) snapshot_backlog: AtomicU64,
 }
 

@@ -4,10 +4,12 @@ use berth_replica::Millis;
 use berth_store::View;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Clock offset changes below this are ignored, so that reported expiration times do not jitter with scheduling delays.
+/// Changes in the estimated offset between cluster time and the local clock are ignored below this size, so
+/// that the key expiration times shown to clients do not jitter with scheduling delays.
 const OFFSET_SLACK_MS: i64 = 20;
 
-/// Wall clock jumps above this shift the reported expiration times. Slewing stays below it.
+/// Only wall clock jumps larger than this shift the key expiration times shown to clients. Gradual adjustment
+/// (slewing) stays below it.
 const WALL_SLACK_MS: i64 = 500;
 
 /// The monotonic clock.
@@ -40,10 +42,12 @@ pub(crate) fn wall_ms() -> i64 {
     }
 }
 
-/// If an applied state's cluster time lags the estimate by more than this, the state is old or cluster time was paused.
+/// If an applied state's timestamp is more than this behind the locally estimated cluster time (the
+/// replicated clock for TTLs), either the member is catching up or that clock was paused.
 const LAG_THRESHOLD_MS: i64 = 2_000;
 
-/// If all applied states lag for this long, cluster time is assumed to have been paused.
+/// If the timestamps of applied states stay behind the local estimate for this long, assume that cluster time
+/// (the replicated clock for TTLs) was paused.
 const LAG_WINDOW_MS: Millis = 5_000;
 
 /// Offsets between the local clocks and cluster time, which drives lease expiry. Used only for rendering responses.
@@ -69,7 +73,7 @@ impl ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
     }
 
-    /// Records that cluster time is paused at `cluster_ms`.
+    /// Records that cluster time (the replicated clock for TTLs) is paused at `cluster_ms`.
     pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
         let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
         if (observed - self.cluster).abs() > WALL_SLACK_MS {
@@ -105,7 +109,8 @@ pub(crate) struct TimeObserver {
     pub(crate) offsets: ClockOffsets,
     /// The cluster time of the newest state.
     newest_ms: u64,
-    /// When applied states started lagging, and the largest offset observed since.
+    /// When the timestamps of applied states first fell behind the estimated cluster time, and the largest
+    /// clock offset observed since then.
     behind: Option<(Millis, i64)>,
 }
 
@@ -181,7 +186,7 @@ mod tests {
             times.observe(cluster_ms, now);
         }
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 3_600_000);
-        // The leader learns of a pause immediately.
+        // The leader knows at once that cluster time is paused, so the expiration shifts without delay.
         times.offsets.observe_paused(168_000, 4_668_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 4_600_000);
     }

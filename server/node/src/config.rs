@@ -151,7 +151,8 @@ pub struct ClientLimits {
 }
 
 impl Default for ClientLimits {
-    /// Allows ten thousand watchers behind one address, without letting one address take all connection slots.
+    /// The defaults allow ten thousand watchers behind one IP address, without letting one address take all
+    /// connection slots.
     fn default() -> ClientLimits {
         let memory = crate::budget::memory_limit();
         ClientLimits {
@@ -202,7 +203,7 @@ impl V3Limits {
 /// How much v3 history is retained if no client compacts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// One hour; five minutes once history uses half the quota, and less when out of space.
+    /// Retain one hour of history; only five minutes once it uses half the storage quota, and less when out of space.
     Adaptive,
     /// Retain history for this duration.
     Periodic(Duration),

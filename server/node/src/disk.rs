@@ -4,7 +4,7 @@
 //! lock                      held with flock while the member runs
 //! member                    layout version, identity, initial members
 //! acquaintances             known peers and the IDs of their data directories
-//! claimed                   present if another cluster claims this member
+//! claimed                   present if another cluster still lists this member, as after a restore
 //! forced                    present after --force-new-cluster
 //! removed                   present if the member was removed from its cluster
 //! log/<number>.wal          the write-ahead log (disk/log.rs)
@@ -48,7 +48,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use throttle::IoThrottle;
 
-/// Marker file: another cluster claims this member as its own.
+/// Marker file: another cluster still lists this member, as after a restore from a backup, so it must not
+/// serve its stale data to clients.
 const CLAIMED_MARKER: &str = "claimed";
 
 /// Marker file: `--force-new-cluster` has been applied.
@@ -80,7 +81,8 @@ struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        // A hidden setting for tests, which start a thousand stores.
+        // An undocumented override of the WAL segment size, to save disk space in the test suite, which
+        // starts a thousand stores.
         let hidden = std::env::var("BERTH_TEST_SEGMENT_BYTES").ok();
         let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
         Options {

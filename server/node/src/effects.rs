@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 /// Nice value of the snapshot thread. It gets a tenth of the CPU time of a competing thread.
 const SNAPSHOT_NICENESS: i32 = 10;
 
-/// The reader-visible identity of a state. Excludes proposals that are not applied yet.
+/// The store index and Raft status that readers can see, compared to decide whether a new state must be
+/// published. Unapplied proposals do not change it.
 #[derive(PartialEq)]
 struct StateVersion {
     index: u64,
@@ -116,7 +117,7 @@ impl Effects {
         }
     }
 
-    /// Whether renewals still fit in the WAL when it cannot grow.
+    /// Whether the WAL still has space for TTL renewals even if the disk is full.
     pub(crate) fn has_reserve(&self) -> bool {
         self.disk.has_reserve()
     }
@@ -377,7 +378,8 @@ impl Effects {
     }
 }
 
-/// Frees an old view in the background if it has many more keys than the published one.
+/// After a mass delete, frees the previous version of the store on a background thread. Does nothing unless
+/// it has many more keys than the current version.
 fn free_removed(before: &View, shared: &Shared) {
     if before.len() > shared.published.load().view.len() + MAX_INLINE_DROP_KEYS {
         let before = before.clone();

@@ -20,7 +20,7 @@ pub enum NodeError {
         flag: String,
         /// The process using the address, if known.
         holder: Option<String>,
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
         /// The OS error.
         #[source]
@@ -69,7 +69,7 @@ pub enum NodeError {
          flag. To force it again, remove {}", path.display()
     )]
     AlreadyForced {
-        /// The marker file.
+        /// The marker file left by the earlier `--force-new-cluster`.
         path: PathBuf,
     },
     /// Certificates are missing, contradict each other or cannot be used.
@@ -101,13 +101,13 @@ pub enum BootstrapError {
     /// A peer URL is malformed.
     #[error("--initial-cluster: {url:?} is not http://HOST:PORT or https://HOST:PORT")]
     InvalidUrl {
-        /// The URL.
+        /// The malformed peer URL.
         url: String,
     },
     /// A peer URL is listed twice.
     #[error("--initial-cluster: {url} is named twice")]
     DuplicateUrl {
-        /// The URL.
+        /// The duplicated peer URL.
         url: String,
     },
     /// `--initial-cluster` lists too many members.
@@ -197,37 +197,37 @@ pub enum BootstrapError {
     /// The discovery URL is malformed.
     #[error("--discovery: {url:?} is not http://HOST[:PORT]/DIRECTORY")]
     DiscoveryUrl {
-        /// The URL.
+        /// The malformed discovery URL.
         url: String,
     },
     /// The discovery proxy address is malformed.
     #[error("--discovery-proxy: {text:?} is not HOST:PORT or http://HOST:PORT")]
     DiscoveryProxy {
-        /// The invalid value.
+        /// The invalid `--discovery-proxy` value.
         text: String,
     },
     /// The discovery directory has no valid cluster size.
     #[error("--discovery: {url}/_config/size is not a number of members")]
     DiscoverySize {
-        /// The URL.
+        /// The discovery URL.
         url: String,
     },
     /// The expected number of members has already registered.
     #[error("--discovery: the cluster of {url} is full")]
     DiscoveryFull {
-        /// The URL.
+        /// The discovery URL.
         url: String,
     },
     /// Another member is registered with this member's peer URLs.
     #[error("--discovery: another member with these peer URLs is registered in {url}")]
     DiscoveryDuplicate {
-        /// The URL.
+        /// The discovery URL.
         url: String,
     },
     /// The other members did not register in time.
     #[error("--discovery: not all members registered at {url} in time; restart to keep waiting")]
     DiscoveryTimeout {
-        /// The URL.
+        /// The discovery URL.
         url: String,
     },
     /// The system CAs needed for an HTTPS discovery service cannot be loaded.
@@ -236,7 +236,7 @@ pub enum BootstrapError {
     /// The SRV lookup failed.
     #[error("--discovery-srv {domain}: {reason}")]
     Srv {
-        /// The domain.
+        /// The domain given in `--discovery-srv`.
         domain: String,
         /// The missing record or the resolver error.
         reason: String,
@@ -244,7 +244,7 @@ pub enum BootstrapError {
     /// No SRV record matches this member.
     #[error("--discovery-srv {domain}: no record names this member ({urls}, --initial-advertise-peer-urls)")]
     SrvSelfNotListed {
-        /// The domain.
+        /// The domain given in `--discovery-srv`.
         domain: String,
         /// This member's advertised peer URLs.
         urls: String,

@@ -11,12 +11,13 @@
 //! and shares one fsync. A write costs two wakeups (this thread and the connection); a separate disk thread
 //! would need four.
 //!
-//! Requests that arrived during a write are queued before the replica learns that the write finished. One
-//! replica flush then yields both the last batch's replies and the next batch's write, and the replies go
-//! first. Non-quorum reads bypass the loop and use the last published view.
+//! Requests that arrive during a WAL write are passed to the replica before it is told that the write
+//! finished. The replica's next output then contains both the replies for the finished batch and the WAL
+//! write for the next one, and the replies are sent first. Non-quorum reads bypass the loop and read the last
+//! published state.
 //!
-//! When many clients write to a sole voter, it replies first and then briefly waits for the next batch to
-//! grow ([`group_commit`]).
+//! When many clients write to a cluster with a single voter, the loop sends the pending replies and then
+//! waits briefly so that more requests share the next fsync ([`group_commit`]).
 
 mod group_commit;
 mod members;
@@ -140,7 +141,8 @@ struct EventLoop {
     last_transfer_target: u64,
     /// This member remains leader despite a full disk, because no other member has space.
     leads_with_full_disk: bool,
-    /// The last value sent to the replica in [`Input::Renewals`].
+    /// Whether keys may expire, as last sent to the replica in [`Input::Renewals`]. Expiry is paused while
+    /// the disk is too full for TTL renewals.
     expiry_enabled: bool,
 }
 
@@ -230,7 +232,8 @@ impl EventLoop {
             self.step();
             let status = self.replica.status();
             if !status.sole_voter {
-                // Replaying the log added other members.
+                // Replaying the log added other voters, so this is no longer a single-member cluster and
+                // there is nothing to bootstrap.
                 return Ok(());
             }
             let index = self.replica.store().index();
@@ -431,7 +434,8 @@ impl EventLoop {
             Request::SnapshotDone { index, saved: true } => Some(Input::SnapshotSaved { index }),
             Request::SnapshotDone { index, saved: false } => Some(Input::SnapshotFailed { index }),
             Request::Wake => {
-                // The sender may have added to the inbox after it was last drained, and will not send another wakeup.
+                // Drain the peer inbox again: more messages may have arrived since it was last drained, and
+                // they will not trigger another wakeup.
                 self.drain_peer_inbox();
                 None
             }

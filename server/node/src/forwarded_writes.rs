@@ -1,8 +1,8 @@
 //! Buffers forwarded proposals until they can go to the next leader: those received during or after a
 //! leadership change, and those that could not be sent to a lost leader.
 //!
-//! Raft would drop them, and their clients would time out. No leader has seen these proposals and the
-//! transport never duplicates messages, so none is applied twice.
+//! Without this buffer, Raft would drop these proposals and their clients would time out. No leader has seen
+//! them and the transport never duplicates messages, so none is applied twice.
 
 use crate::peers::Peers;
 use berth_replica::{Input, Message, Millis, Role, Status};

@@ -25,7 +25,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Why a request was rejected before it reached the event loop. The request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AdmissionError {
-    /// This member's data is stale: it was restored from a backup, and another cluster still claims it.
+    /// This member's data is stale: it was restored from a backup, while its original cluster is still
+    /// running and lists it as a member.
     StaleData,
     /// The disk has no space for more entries.
     DiskFull,
@@ -101,7 +102,8 @@ impl Handle {
         let published = self.shared.published.load();
         let status = &published.status;
         let log_space = if !self.free_space.accepts_maintenance_writes() {
-            // A follower could forward the write, but would never apply it and respond.
+            // The local WAL is completely full. A follower could still forward the write, but could never
+            // store and apply it, and so would never respond.
             LogSpace::Full
         } else if self.cluster.is_multi_member() && status.leader != status.id {
             self.cluster.peer_log_space(status.leader)

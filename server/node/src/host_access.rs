@@ -23,8 +23,8 @@ pub(crate) struct HostAccess {
 }
 
 impl HostAccess {
-    /// Checks for a tombstone. A missing host record is not enough, because a lagging member may not know the
-    /// hosts it must catch up from.
+    /// Whether the store has a removal record (tombstone) for the host. A missing host record does not prove
+    /// removal: a lagging member may not yet know the hosts that it must catch up from.
     pub(crate) fn is_removed(&self, host: &str) -> bool {
         Key::parse(format!("{DIRECTORY}/removed/{host}"))
             .is_ok_and(|key| self.shared.published.load().view.contains(&key))

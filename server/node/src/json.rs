@@ -15,7 +15,7 @@ pub(crate) fn write_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// An upper bound for the length of [`write_string`].
+/// An upper bound on the number of bytes that [`write_string`] writes for this input.
 pub(crate) fn max_string_len(bytes: &[u8]) -> usize {
     let extra = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
@@ -46,8 +46,8 @@ fn write_lossy(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Bytes scanned per SIMD block.
 const SIMD_BLOCK_BYTES: usize = 16;
 
-/// Whether no byte in the block needs escaping. Branch-free so that it vectorizes, and without iterators,
-/// which would dominate large responses in debug builds.
+/// Whether no byte in the block needs JSON escaping. The loop is branch-free so that it vectorizes, and
+/// avoids iterators, which are too slow in debug builds.
 fn needs_no_escaping(block: &[u8; SIMD_BLOCK_BYTES]) -> bool {
     let (mut any, mut at) = (false, 0);
     while at < SIMD_BLOCK_BYTES {

@@ -10,7 +10,8 @@ use time::format_description::well_known::Rfc3339;
 /// Estimated size of a small response, excluding values.
 const BASE_CAPACITY: usize = 256;
 
-/// Up to this size, a worst-case length estimate is used instead of scanning the values.
+/// If a response fits in this size even with every byte escaped, that worst case is used as its length
+/// estimate, which avoids scanning the values.
 const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
 /// Estimated length of [`get_response`].
@@ -110,7 +111,8 @@ pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets
 /// Renders a get response, with TTLs relative to `cluster_now`.
 pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
     let value = node.value.as_ref().map_or(0, |value| value.len());
-    // A listing that grows by doubling would take up to twice its reservation.
+    // Allocate a directory listing's buffer up front. Growing it by doubling could use up to twice the memory
+    // reserved for the response.
     let mut out = Vec::with_capacity(if node.nodes.is_empty() {
         BASE_CAPACITY + value
     } else {
@@ -199,7 +201,7 @@ impl<'a> RenderedNode<'a> {
         }
     }
 
-    /// Recursion is limited by the maximum key depth.
+    /// Writes the node and its children as JSON. The recursion depth is bounded by the maximum key depth.
     fn write(&self, out: &mut Vec<u8>, lifetime: &impl Fn(&NodeView) -> Expiry) {
         let mut separator = b'{';
         let mut name = |out: &mut Vec<u8>, name: &str| {

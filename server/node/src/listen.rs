@@ -16,7 +16,8 @@ pub(crate) fn listen(flag: &str, plain: &[SocketAddr], secure: &[SocketAddr]) ->
     let mut listeners = Vec::with_capacity(addresses.len());
     let mut missing = None;
     for (at, &address) in addresses.iter().enumerate() {
-        // Skip duplicates only within the same list. An address in both lists fails as already in use.
+        // Skip an address that is repeated within the plaintext list or within the TLS list. An address in
+        // both lists fails as already in use.
         let from = if at < plain.len() { 0 } else { plain.len() };
         if addresses[from..at].contains(&address) && address.port() != 0 {
             continue;

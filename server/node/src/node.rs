@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 
 /// How long shutdown waits for in-flight requests before closing their connections.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Shorter drain timeout for a removed member: requests that need the cluster never complete, and its host's
-/// lease may be expiring.
+/// Shorter drain timeout for a member that was removed from the cluster. Its requests that need a quorum can
+/// never complete, and its host's liveness lease could expire during a longer wait.
 const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long shutdown waits for the final writes and any snapshot in progress. Exceeding it indicates a hung disk.

@@ -91,10 +91,10 @@ pub(crate) struct Cluster {
     /// Whether peer URLs follow the addresses that members advertise. Otherwise only bootstrap and explicit
     /// membership changes set them.
     dynamic_addresses: bool,
-    /// This member as its flags describe it.
+    /// This member's name and URLs, as configured by its command-line flags.
     local_member: Member,
     membership: ArcSwap<Membership>,
-    /// Removed members that the cluster no longer needs; their connections are rejected.
+    /// Removed members that are no longer needed to commit their own removal. Their connections are rejected.
     released: Mutex<BTreeSet<u64>>,
     /// Limits concurrent membership changes being forwarded to the leader.
     change_permits: Semaphore,
@@ -244,12 +244,14 @@ impl Cluster {
         }
     }
 
-    /// Marks a removed member as no longer needed. Its next connection is rejected as removed.
+    /// Marks a removed member as no longer needed to commit its own removal. Its next connection is rejected
+    /// with a "removed" error.
     pub(crate) fn release_member(&self, id: u64) {
         locked(&self.released).insert(id);
     }
 
-    /// Whether a member was removed and every member that might still need it knows that.
+    /// Whether a member's removal is final: every member that might still count on it for a quorum knows
+    /// about the removal.
     fn is_released(&self, id: u64) -> bool {
         locked(&self.released).contains(&id)
     }
@@ -349,8 +351,9 @@ impl Cluster {
                     };
                     match holder {
                         None => wanted.peer_urls.clone_from(&reported.peer_urls),
-                        // Members that swapped addresses would deadlock. Publish the new URL with a trailing
-                        // slash to avoid the conflict and free the old one.
+                        // Two members that swapped addresses would each wait forever for the other to give up
+                        // its URL. Publish the new URL with a trailing slash, which passes the uniqueness
+                        // check and frees the old URL.
                         Some(holder) if has_moved(holder) => {
                             wanted.peer_urls = reported.peer_urls.iter().map(|url| format!("{url}/")).collect();
                         }
@@ -484,7 +487,7 @@ impl Cluster {
         if hello.to != self.identity.member || hello.from == hello.to || hello.from == 0 {
             return Err(RejectReason::Address);
         }
-        // A removed member may still be needed to complete its own removal, so accept it until it is released.
+        // A removed member may still be needed to commit its own removal, so reject it only once the removal is final.
         if self.is_released(hello.from) {
             return Err(RejectReason::Removed);
         }
@@ -621,7 +624,7 @@ impl Peers {
     pub(crate) fn send_removed(&self, to: u64) {
         self.cluster.release_member(to);
         if let Some(streams) = self.streams.get(&to) {
-            // If this is dropped, the notification is repeated later.
+            // Ignore a full send queue: the removal notice is sent again later.
             drop(streams.control.send_removed());
         }
     }

@@ -40,7 +40,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long shutdown waits for in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings of a gateway.
+/// Configuration of the proxy.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
     /// Plaintext listen addresses. Port 0 picks a free port.
@@ -73,18 +73,19 @@ pub struct ProxyConfig {
     pub state_file: Option<PathBuf>,
 }
 
-/// TLS settings of a gateway.
+/// TLS settings of the proxy.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyTls {
     /// The server certificate and client certificate requirements.
     pub clients: TlsSettings,
-    /// Client TLS settings for the members' HTTPS client URLs. Members see all gateway clients as one TLS identity.
+    /// Client TLS settings for the members' HTTPS client URLs. Members see all of the proxy's clients as one
+    /// TLS identity.
     pub members: ClientTlsSettings,
     /// TLS settings for fetching the member list from HTTPS peer URLs.
     pub peers: TlsSettings,
 }
 
-/// A running gateway. Dropping it stops the gateway without waiting.
+/// A running proxy. Dropping it stops the proxy without waiting.
 #[derive(Debug)]
 pub struct Proxy {
     addrs: Vec<SocketAddr>,
@@ -96,7 +97,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a gateway; when it returns, clients are served. It must run in a Tokio runtime.
+    /// Starts the proxy and returns once it is serving clients. Must be called in a Tokio runtime.
     ///
     /// # Errors
     /// An address is in use, a certificate is unusable, or the SRV lookup fails.
@@ -264,7 +265,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
         served = connection.as_mut() => served,
         () = shutdown => {
             connection.as_mut().graceful_shutdown();
-            // A watch may never end.
+            // Limit how long shutdown waits for this connection, because a watch may never end.
             match tokio::time::timeout(DRAIN_TIMEOUT, connection).await {
                 Ok(served) => served,
                 Err(_) => return,

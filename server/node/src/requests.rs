@@ -126,7 +126,7 @@ pub(crate) enum WatchResponse {
 pub(crate) struct Published {
     pub(crate) view: View,
     pub(crate) status: Status,
-    /// See [`berth_replica::Replica::level`].
+    /// The feature level that the log proves all members to support; see [`berth_replica::Replica::level`].
     pub(crate) level: u16,
     pub(crate) times: ClockOffsets,
 }
@@ -170,7 +170,8 @@ impl Shared {
         }
     }
 
-    /// Re-evaluates reader pins and the v3 quota, given the total bytes of applied entries.
+    /// Closes readers that keep too much old data in memory, and recomputes the v3 storage quota.
+    /// `applied_bytes` is the total size of the applied log entries.
     pub(crate) fn review_budget(&self, applied_bytes: u64) {
         let view = &self.published.load().view;
         let changes = view.index().saturating_add(view.v3().counts().puts);
@@ -178,7 +179,8 @@ impl Shared {
             applied_bytes.saturating_add(changes.saturating_mul(COPY_BYTES_PER_CHANGE)),
             view.bytes(),
         );
-        // Lower the quota so that the alarm and compaction trigger before the keys' memory share rejects writes.
+        // Cap the v3 quota at the memory left for keys, so that the `NOSPACE` alarm and compaction trigger
+        // before the memory limit starts rejecting writes.
         let others = view.bytes() - view.v3().bytes() + berth_replica::MAX_ENTRY_BYTES as u64;
         self.v3.set_quota(
             self.limits
@@ -217,15 +219,16 @@ pub(crate) struct RenderedEvent {
     /// Number of watchers notified of this event, and of the previous one.
     pub(crate) receivers: AtomicU32,
     pub(crate) previous_receivers: u32,
-    /// The rendered JSON, charged to the backlog until sent. The event itself is shared with the history.
+    /// The rendered JSON, counted towards the memory limit for slow readers until sent. The event itself is
+    /// shared with the history.
     pub(crate) text: OnceLock<Bytes>,
-    /// Backlog charge for the event's values once it queues behind other events, since the history may drop
-    /// it before it is rendered.
+    /// Counts the event's values towards the memory limit for slow readers once it is queued behind other
+    /// events, since it may then outlive its entry in the history.
     pub(crate) queued: OnceLock<EventCharge>,
     pub(crate) backlog: Arc<Backlog>,
 }
 
-/// Keeps rendered JSON charged to the backlog until the last connection has sent it.
+/// An event's rendered JSON, counted towards the memory limit for slow readers until the last connection has sent it.
 struct EventText {
     text: Vec<u8>,
     _share: EventCharge,
@@ -259,8 +262,8 @@ impl RenderedEvent {
             .get_or_init(|| self.backlog.add_event(values.map(<[u8]>::len).sum()));
     }
 
-    /// The approximate fan-out. Uses the previous event's count too, because the first watcher may read this
-    /// before the last is notified.
+    /// The approximate number of watchers that receive this event. The previous event's count is used as a
+    /// lower bound, because the first watcher may call this before all others have been counted.
     pub(crate) fn watcher_count(&self) -> u32 {
         self.receivers.load(Ordering::Relaxed).max(self.previous_receivers)
     }

@@ -6,8 +6,9 @@ use std::time::Duration;
 /// Maximum batching delay for events with many watchers.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Event fan-out may use 1/N of the time, leaving the rest for writes. Otherwise each write would wait for
-/// the previous event's fan-out, and events would never be batched.
+/// Sending events to watchers may take one part in this many of the time, leaving the rest for writes.
+/// Otherwise each write would wait until the previous event had been sent to every watcher, and events would
+/// never be batched.
 const FAN_OUT_TIME_DIVISOR: u32 = 3;
 
 /// Moving average of the time per socket write, in nanoseconds. Per-write overhead dominates, so events are
@@ -23,9 +24,9 @@ impl Default for SendCost {
 }
 
 impl SendCost {
-    /// Cap on a sample, because a write blocked by a slow reader is not representative.
+    /// Cap on one measured socket write time, because a write blocked by a slow reader is not representative.
     const MAX_SAMPLE_NANOS: u64 = 100_000;
-    /// Each sample contributes 1/N to the moving average.
+    /// Smoothing of the moving average of write times: each new sample is weighted by one over this value.
     const SMOOTHING_DIVISOR: u64 = 64;
 
     /// Records the duration of one write.

@@ -154,7 +154,9 @@ pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result
         if given && settings.trusted_ca.is_none() {
             return Err(needs(setting, Setting::TrustedCa));
         }
-        // Peers always verify the server certificate, but client certificates are only seen if they are required.
+        // On the client port, certificate checks have no effect unless client certificates are required. On
+        // the peer port they always have an effect, because the dialing member verifies the server's
+        // certificate.
         if given && port == Port::Clients && !settings.require_client_cert {
             return Err(needs(setting, Setting::RequireClientCert));
         }

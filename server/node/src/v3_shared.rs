@@ -127,8 +127,9 @@ impl V3Shared {
         is_full
     }
 
-    /// Like `is_full`, but leaves clearing to the next write, health check or compactor run, so a script that
-    /// compacts and then disarms still finds the alarm.
+    /// Whether the `NOSPACE` alarm is raised. Unlike `is_full`, this never clears it, so a script that
+    /// compacts and then runs `alarm disarm` still finds the alarm. The next write, health check or compactor
+    /// run clears it.
     pub(crate) fn has_alarm(&self, keyspace: &Keyspace) -> bool {
         self.is_full.load(Ordering::Relaxed) || self.is_full(keyspace)
     }

@@ -19,7 +19,7 @@ const STREAM_BUFFER_EVENTS: usize = MAX_REQUESTS;
 const LAG_THRESHOLD_EVENTS: usize = 8;
 
 struct Watcher {
-    /// Held until the replica confirms that the watch is open.
+    /// The client's reply channel and event receiver, held until the replica confirms that the watch is open.
     opening: Option<(oneshot::Sender<WatchResponse>, WatchReceiver)>,
     events: mpsc::Sender<WatchNotice>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct WatchHub {
     open: HashMap<WatchId, Watcher>,
     /// The last event delivered, cached so that watchers share its rendering.
     rendered: Option<Arc<RenderedEvent>>,
-    /// Entries of closed watches are removed within a second.
+    /// The watches that asked for progress notifications. Entries of closed watches are removed within a second.
     progress: Vec<ProgressSubscription>,
     /// The clock second of the last round of progress notifications.
     last_progress_second: u64,
@@ -75,7 +75,8 @@ impl WatchHub {
         let capacity = match (request.stream, replays_history) {
             (false, _) => 1,
             (true, false) => STREAM_BUFFER_EVENTS,
-            // The whole history may arrive at once. The channel allocates memory only for queued events.
+            // A stream that starts at a past index may receive the whole event history at once. The extra
+            // capacity is free, since the channel allocates only for queued events.
             (true, true) => STREAM_BUFFER_EVENTS + HISTORY_EVENTS,
         };
         let (sender, events) = mpsc::channel(capacity);
@@ -164,13 +165,14 @@ impl WatchHub {
         let payload = WatchPayload::Event(rendered);
         let delivered = !is_full && watcher.events.try_send(WatchNotice { payload, last }).is_ok();
         if is_full {
-            // A slow reader retains its unread events until its connection is closed.
+            // Also close the longest-stalled connection, because a slow reader's unread events stay in memory
+            // until its connection closes.
             self.shared.backlog.evict_oldest();
         }
         if !delivered {
             tracing::debug!(watch = id.0, "slow watcher closed");
             self.shared.closed_watches().push(id);
-            // The reader still receives the events already queued.
+            // Close the slow watch. Its client still receives the events already queued.
             self.open.remove(&id);
             self.update_watcher_gauge();
         }
@@ -191,7 +193,7 @@ impl WatchHub {
             };
             // Skip watches that are still opening: the replica has not searched their history yet.
             if watcher.opening.is_none() && second / subscription.seconds != before / subscription.seconds {
-                // If the channel is full, the watcher has events to read anyway.
+                // Drop the progress notification if the channel is full: the watcher has events to read anyway.
                 drop(watcher.events.try_send(WatchNotice {
                     payload: WatchPayload::Progress(index),
                     last: subscription.is_poll,

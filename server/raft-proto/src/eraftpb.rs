@@ -48,7 +48,7 @@ pub enum MessageType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum ConfChangeTransition {
-    /// In one step where that is safe, by joint consensus otherwise.
+    /// Changes the configuration in one step where that is safe, and by joint consensus otherwise.
     Auto = 0,
     /// Uses joint consensus and leaves it automatically.
     Implicit = 1,
@@ -86,7 +86,7 @@ pub struct Entry {
     /// Opaque context set by the proposer.
     #[prost(bytes = "bytes", tag = "6")]
     pub context: Bytes,
-    /// Deprecated; may appear in old logs.
+    /// Deprecated `sync_log` flag of raft-rs, which may still appear in old log entries.
     #[prost(bool, tag = "5")]
     pub sync_log: bool,
 }
@@ -103,8 +103,8 @@ pub struct SnapshotMetadata {
     /// Term of the last included entry.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// Berth extension: the feature level that the log up to this index proves all members support. Older
-    /// versions ignore it.
+    /// Berth extension: the feature level (command set version) that all members are known to support at the
+    /// snapshot's index. Older versions ignore this field.
     #[prost(uint32, tag = "100")]
     pub level: u32,
 }
@@ -126,10 +126,10 @@ pub struct Message {
     /// A [`MessageType`].
     #[prost(enumeration = "MessageType", tag = "1")]
     pub msg_type: i32,
-    /// The receiver.
+    /// ID of the receiving member.
     #[prost(uint64, tag = "2")]
     pub to: u64,
-    /// The sender.
+    /// ID of the sending member.
     #[prost(uint64, tag = "3")]
     pub from: u64,
     /// The sender's term.

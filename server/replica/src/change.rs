@@ -184,7 +184,7 @@ pub(crate) enum ConfEntry {
         origin: Origin,
         change: Box<Change>,
         raft: ConfChangeV2,
-        /// For an addition, the membership before it.
+        /// If the change adds a member: the membership before the change, from which the new member bootstraps.
         before: Option<Box<Membership>>,
     },
 }

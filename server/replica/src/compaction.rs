@@ -2,15 +2,15 @@
 
 use crate::config::Limits;
 
-/// Snapshots of a keyspace up to this size are never deferred.
+/// Up to this keyspace size, a due snapshot is taken at once; a larger keyspace also waits for enough log bytes.
 const SMALL_STATE_BYTES: u64 = 1 << 20;
 
 /// Where the entries since the last snapshot are stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LogStorage {
-    /// On disk and in memory, because other members may need them.
+    /// Log entries are kept on disk and in memory, because other members may need them.
     Memory,
-    /// On disk only.
+    /// Log entries are kept on disk only.
     Files,
 }
 

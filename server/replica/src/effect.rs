@@ -37,11 +37,12 @@ pub enum Effect {
     LeaseReady {
         /// The ID of the [`crate::Input::LeaseRead`].
         id: RequestId,
-        /// Minimum remaining TTL; exceeds the granted TTL if the lease was created after the query.
+        /// Lower bound on the lease's remaining TTL. It exceeds the granted TTL if the lease was created
+        /// after the leader handled this read.
         left_ms: Millis,
     },
-    /// The v3 keyspace just before a compaction. Synced watches read it before the state that follows this
-    /// batch; the driver then drops it off the hot path.
+    /// The v3 keyspace just before a compaction, so that up-to-date watches can read their events before
+    /// moving on to the compacted state. The driver then frees it off the hot path.
     PreCompactionKeyspace(Arc<Keyspace>),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
@@ -77,7 +78,7 @@ pub enum Effect {
         watch: WatchId,
         /// The oldest index of the history.
         oldest: u64,
-        /// The requested index.
+        /// The index from which the watch asked to start.
         requested: u64,
         /// The current store index.
         index: u64,
@@ -87,7 +88,7 @@ pub enum Effect {
     TakeSnapshot {
         /// The snapshot's log position and membership.
         meta: SnapshotMeta,
-        /// A cheap clone of the state.
+        /// A cheap clone of the store, to be written as the snapshot.
         store: Box<Store>,
     },
     /// The log up to and including this index is no longer needed by the replica (the driver may keep it longer).

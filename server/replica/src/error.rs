@@ -8,7 +8,7 @@ pub enum ReplicaError {
     /// This member is not in the configured membership.
     #[error("member {id:x} is not one of the voters")]
     NotAVoter {
-        /// The member.
+        /// ID of the member that is missing from the voters.
         id: u64,
     },
     /// There is a gap between the snapshot and the log, or within the log.
@@ -16,7 +16,7 @@ pub enum ReplicaError {
     Gap {
         /// The last index before the gap.
         after: u64,
-        /// The index found instead of the next one.
+        /// The first log index after the gap.
         found: u64,
     },
     /// The durable commit index is beyond the durable log: entries that were acknowledged are gone.
@@ -24,7 +24,7 @@ pub enum ReplicaError {
     CommitBeyondLog {
         /// The durable commit index.
         commit: u64,
-        /// The last entry found.
+        /// Index of the last entry in the recovered log.
         last: u64,
     },
     /// Raft rejected a configured limit.
@@ -116,11 +116,11 @@ pub enum ChangeError {
     /// The learner lags too far behind or is unresponsive; not applied.
     #[error("member {id:x} has not caught up: it has {matched} of at least {needed} entries, or is silent")]
     NotCaughtUp {
-        /// The learner.
+        /// ID of the lagging learner.
         id: u64,
         /// The learner's match index.
         matched: u64,
-        /// The required match index.
+        /// The match index that the learner needs for promotion.
         needed: u64,
     },
     /// Too few members are up for a quorum before or after the change; not applied.
@@ -198,21 +198,21 @@ pub enum FatalError {
 /// A decoding error.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Larger than the limit.
+    /// The encoded entry or message exceeds its size limit.
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge {
-        /// The actual size.
+        /// Size of the oversized entry or message, in bytes.
         bytes: usize,
-        /// The maximum size.
+        /// The size limit that was exceeded, in bytes.
         limit: usize,
     },
     /// Not a protocol buffer of the expected type.
     #[error("malformed")]
     Malformed(#[source] prost::DecodeError),
-    /// The request's origin is not 16 bytes.
+    /// The entry's origin field, which identifies the request that proposed it, is not 16 bytes long.
     #[error("origin has {bytes} bytes")]
     Origin {
-        /// The actual size.
+        /// Actual length of the entry's origin field, in bytes.
         bytes: usize,
     },
     /// Invalid encoding of a membership or membership change.

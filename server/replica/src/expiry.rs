@@ -29,7 +29,8 @@ impl TicksWithLeader {
         }
     }
 
-    /// A lower bound on the elapsed time: the first tick may have come right after the command.
+    /// A lower bound on the milliseconds since the last applied command. The first tick is not counted, as it
+    /// may have come right after that command.
     pub(crate) fn min_elapsed_ms(&self, tick_ms: Millis) -> Millis {
         self.confirmed.saturating_sub(1) * tick_ms
     }
@@ -37,7 +38,8 @@ impl TicksWithLeader {
 
 #[derive(Default)]
 pub(crate) struct ClusterClock {
-    /// While leader: a cluster time and the corresponding local time.
+    /// The reference point from which the leader extrapolates cluster time: a cluster time and the local time
+    /// at that moment.
     anchor: Option<(u64, Millis)>,
     /// The local time at which the clock was paused.
     paused_at: Option<Millis>,

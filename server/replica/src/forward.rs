@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// senders are dropped until the next term.
 const MAX_SENDERS: usize = 1_024;
 
-/// Sequence numbers tracked per sender, which is the tolerated reordering. An older proposal is dropped and
-/// its request times out.
+/// Number of sequence numbers remembered per sender, which limits how far forwarded proposals can be
+/// reordered. An older proposal is dropped and its request times out.
 const DEDUP_WINDOW_SIZE: usize = 4_096;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(crate) struct ForwardDedup {
 
 #[derive(Default)]
 struct DedupWindow {
-    /// All lower sequence numbers were accepted or abandoned.
+    /// Lower end of the deduplication window: proposals with a smaller sequence number are dropped.
     floor: u64,
     accepted: BTreeSet<u64>,
 }

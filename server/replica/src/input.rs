@@ -31,14 +31,14 @@ pub enum Input {
     },
     /// A write. Produces exactly one [`crate::Effect::Reply`].
     Propose {
-        /// Echoed in the reply.
+        /// Request ID, echoed in the reply.
         id: RequestId,
         /// The command to apply. The leader overwrites its cluster timestamp.
         command: Command,
     },
     /// A membership change; leader only. Produces exactly one [`crate::Effect::ChangeReply`].
     ChangeMembers {
-        /// Echoed in the reply; shares the ID space with writes.
+        /// Request ID, echoed in the reply; shares the ID space with writes.
         id: RequestId,
         /// The requested change.
         change: Change,
@@ -58,14 +58,14 @@ pub enum Input {
     },
     /// A linearizable read. Produces exactly one [`crate::Effect::ReadReady`] or [`crate::Effect::ReadFailed`].
     QuorumRead {
-        /// Echoed in the reply.
+        /// Request ID, echoed in the reply.
         id: RequestId,
     },
     /// A linearizable read that renews a v3 lease or queries its TTL. Produces exactly one
     /// [`crate::Effect::LeaseReady`] or [`crate::Effect::ReadFailed`]. Allowed only when all members support
     /// v3.
     LeaseRead {
-        /// Echoed in the reply.
+        /// Request ID, echoed in the reply.
         id: RequestId,
         /// The renewal or TTL query.
         query: LeaseQuery,
@@ -96,7 +96,7 @@ pub enum Input {
     },
     /// The `Persist` with this number and all earlier ones are on disk (synced, if requested).
     Persisted {
-        /// [`crate::Persist::number`].
+        /// Sequence number of the completed WAL write ([`crate::Persist::number`]).
         number: u64,
     },
     /// The snapshot requested by [`crate::Effect::TakeSnapshot`] is durable.
@@ -119,7 +119,7 @@ pub enum Input {
     /// The outcome of an [`crate::Effect::SendSnapshot`]. Must always be reported, even if the connection is
     /// lost: replication to that member is paused until then.
     SnapshotSent {
-        /// The receiver.
+        /// ID of the member that the snapshot was sent to.
         to: u64,
         /// The index of the snapshot.
         index: u64,
@@ -130,12 +130,12 @@ pub enum Input {
     /// that is merely unresponsive. If the peer was the leader, an election starts immediately; if it is in
     /// fact alive, the members that still hear from it keep it as leader.
     PeerDown {
-        /// The member.
+        /// ID of the member whose process is down.
         peer: u64,
     },
     /// A message to this peer could not be sent. Reported at most once per tick and peer.
     Unreachable {
-        /// The member.
+        /// ID of the unreachable member.
         peer: u64,
     },
 }

@@ -26,7 +26,7 @@ pub(crate) const LEASE_QUERY_BYTES: usize = 16;
 /// A lease renewal or TTL query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseQuery {
-    /// The lease ID.
+    /// ID of the lease to renew or query.
     pub lease: i64,
     /// Whether to reset the lease to its full TTL; otherwise only the remaining TTL is queried.
     pub renews: bool,
@@ -127,7 +127,8 @@ impl Leases {
         }
     }
 
-    /// Returns the IDs and serials of the leases to expire now, and marks their expiry as proposed.
+    /// Returns the leases to expire now, each as its ID and the serial number of its grant, and marks their
+    /// expiry as proposed.
     pub(crate) fn start_expiry(&mut self) -> Vec<(i64, u64)> {
         if !self.expiring.is_empty() {
             return Vec::new();

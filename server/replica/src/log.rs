@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 
 pub(crate) struct Log {
-    /// Only read when Raft starts.
+    /// The recovered hard state, which Raft reads only at startup.
     initial: HardState,
     membership: Membership,
     /// Index and term of the entry preceding the first retained entry.
@@ -161,9 +161,9 @@ pub(crate) fn entry_memory_size(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
-/// The commit index implied by the entries: a leader appends a membership change only after applying the
-/// previous one. A member that has both entries must not campaign with the membership that preceded the
-/// first.
+/// A lower bound on the commit index: the index of the second-to-last membership change, since a leader
+/// appends a change only after applying the previous one. This keeps a restarted member from campaigning with
+/// a membership that is two changes old.
 fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
     let changes = entries.iter().rev().filter(|entry| !entry::is_normal(entry));
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)

@@ -17,9 +17,9 @@ pub(crate) const MAX_URL_BYTES: usize = 512;
 /// A member's replicated attributes. Raft needs only the ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Never 0, and never reused after the member is removed.
+    /// The member ID: never 0, and never reused after the member is removed.
     pub id: u64,
-    /// Empty until the member has started.
+    /// The member's name; empty until the member has started.
     pub name: String,
     /// URLs for peer traffic.
     pub peer_urls: Vec<String>,
@@ -51,19 +51,19 @@ pub enum Change {
     AddLearner(Member),
     /// Promotes a caught-up learner to voter.
     Promote {
-        /// The learner.
+        /// ID of the learner to promote.
         id: u64,
     },
     /// Permanently removes a member.
     Remove {
-        /// The member.
+        /// ID of the member to remove.
         id: u64,
     },
     /// Atomically promotes a caught-up learner and permanently removes a voter.
     Replace {
-        /// The voter.
+        /// ID of the voter to remove.
         old: u64,
-        /// The learner.
+        /// ID of the learner to promote in the removed voter's place.
         new: u64,
     },
     /// Updates a member's name and URLs.

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     next: u64,
-    /// Keyed by sequence number. Deadlines increase with it, so the first entry always times out next.
+    /// Pending proposals by sequence number. Deadlines increase with that number, so the first entry always
+    /// times out next.
     waiting: BTreeMap<u64, Waiter>,
     /// Maps log index to sequence number for proposals that this member appended as leader.
     by_index: BTreeMap<u64, u64>,

@@ -101,7 +101,8 @@ impl PendingReads {
         }
     }
 
-    /// The round number in a request context, if the context is from this incarnation.
+    /// Extracts the round number from a ReadIndex request context, if this member created the context since
+    /// its last start.
     fn parse_round_number(&self, context: &[u8]) -> Option<u64> {
         let origin = Origin::decode(context).ok()?;
         (origin.incarnation == self.incarnation).then_some(origin.sequence)

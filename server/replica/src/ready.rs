@@ -43,10 +43,10 @@ pub(crate) struct Consensus {
     min_election_ticks: usize,
     /// The latest hard state not yet included in a `Persist`.
     unsaved: Option<HardState>,
-    /// Numbers of the last `Persist` issued and the last one acknowledged.
+    /// Sequence numbers of the last WAL write (`Persist`) issued and of the last one acknowledged.
     written: u64,
     persisted: u64,
-    /// Index and data of the snapshot whose message is being stepped.
+    /// Index and data of a received snapshot, held until Raft accepts or rejects its `MsgSnapshot`.
     incoming: Option<(u64, Box<Store>)>,
     /// The received snapshot being written; it replaces the state once its `Persist` is acknowledged.
     installing: Option<(u64, SnapshotMeta, Box<Store>)>,
@@ -224,9 +224,9 @@ impl Consensus {
         self.set_seeded_election_timeout();
     }
 
-    /// Whether this append only advances the commit index. A response would be redundant and cause a fifth of
-    /// the wakeups of a single write. If the leader's match index is stale, heartbeat responses make it
-    /// resend.
+    /// Whether this `MsgAppend` only advances the commit index. Such appends get no response: it would be
+    /// redundant and account for a fifth of the thread wakeups per write. If the leader's match index is
+    /// stale, heartbeat responses make it resend.
     fn is_commit_notice(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         message.get_msg_type() == MessageType::MsgAppend
@@ -320,9 +320,9 @@ impl Consensus {
         if self.persisted < self.term_persist.0 {
             self.defer_until_persisted(&mut send, &mut after);
         }
-        // A removed member may be needed to establish that its removal is committed. Sync the commit index,
-        // so that it is notified only once the others know this durably, and so that this member never
-        // reverts to counting votes by the old membership.
+        // Sync the commit index of a membership change, so that this member cannot revert to the old
+        // membership after a restart. A removed member may be needed until the others have durably committed
+        // its removal, so it is notified only then.
         let changes = committed.iter().any(|entry| !entry::is_normal(entry));
         if changes {
             self.conf_change_index = committed.last().map_or(self.conf_change_index, |entry| entry.index);

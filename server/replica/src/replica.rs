@@ -46,10 +46,10 @@ pub struct Replica {
     pub(crate) consensus: Consensus,
     store: Store,
     pub(crate) applied: u64,
-    /// The highest feature level of the commands applied so far.
+    /// The highest feature level (command set version) required by any command applied so far.
     level: u16,
     pub(crate) now: Millis,
-    /// Proposals of this batch.
+    /// Proposals queued since the last flush, to be passed to Raft together.
     batch: Vec<Entry>,
     pub(crate) pending: PendingProposals,
     pub(crate) changes: Reconfiguration,
@@ -298,8 +298,9 @@ impl Replica {
             self.released_rounds.clear();
             let ticks_with_leader = std::mem::take(&mut self.ticks_with_leader);
             if leader_term.is_some() {
-                // The last entry is the new term's empty entry. An unapplied entry before it may have only
-                // just started a TTL.
+                // Add the time elapsed under the old leader only if all entries but the new term's empty one
+                // are applied. Otherwise an unapplied entry may have just started a TTL, which would be cut
+                // short.
                 if self.status().last <= self.applied + 1 {
                     let elapsed = ticks_with_leader.min_elapsed_ms(self.config.limits.tick_ms);
                     self.clock.start(self.store.cluster_ms(), elapsed, self.now);

@@ -288,7 +288,7 @@ impl World {
     }
 }
 
-/// The coverage label for a membership change result.
+/// The name under which the simulator's coverage report counts this membership change result.
 fn coverage_label(change: &Change, outcome: &Result<(), ChangeError>) -> &'static str {
     let Err(error) = outcome else {
         return match change {

@@ -102,7 +102,7 @@ pub(crate) struct Disk {
     queue: VecDeque<Persist>,
     /// A snapshot that is being written.
     snapshot: Option<(SnapshotMeta, Store)>,
-    /// The next write is not done before this time.
+    /// The simulated time at which all queued writes complete; a new write starts only then.
     busy_until: u64,
     segment_bytes: u64,
     /// Whether the member is initialized; from then on a missing WAL is corruption.

@@ -216,7 +216,7 @@ impl World {
         let mut encoded = Some(encode_message(message));
         let copies = arrivals.iter().flatten().count();
         for (number, after) in (1..).zip(arrivals.into_iter().flatten()) {
-            // The last duplicate takes the buffer instead of cloning it.
+            // The last copy of the message takes the encoded buffer instead of cloning it.
             let own = if number == copies {
                 encoded.take()
             } else {
@@ -248,7 +248,7 @@ impl World {
         let member = &mut self.members[at];
         member.log.compact(through);
         let safe = through <= member.disk.synced_log().snapshot_index();
-        // The driver may keep the log longer.
+        // Compact the WAL only half of the time, since a real node may keep the log longer than the replica needs it.
         if safe
             && self.disk_prng.coin()
             && let Err(error) = self.members[at].disk.compact(through)
@@ -361,7 +361,7 @@ impl World {
         let request = self.workload.request(id.0);
         let value = request.and_then(|request| request.call.value());
         let written = event.node.value.as_deref().and_then(crate::workload::decode_value);
-        // A refresh keeps the previous value.
+        // A TTL refresh keeps the key's previous value, so its value is not compared with the request's.
         require(known && (event.refresh || value == written), Invariant::Answer, || {
             format!("{request:?} got the response {event:?}")
         })

@@ -68,7 +68,7 @@ impl Fault {
         MEMBER_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
     }
 
-    /// The fault's coverage label.
+    /// The name under which the simulator's coverage report counts this fault.
     pub fn label(self) -> &'static str {
         match self {
             Fault::Crash => "fault: crash",
@@ -153,7 +153,7 @@ impl Faults {
             segment_bytes: 1 << prng.between(11, 14),
             load_us: prng.between(12_000_000, 40_000_000),
         };
-        // Drawn last, so that existing seeds keep their other faults.
+        // This random value is drawn last, so that it does not change the other faults that a seed produces.
         if prng.chance(PROBABILITY_SCALE / 4) {
             faults.extra_transfer_us = prng.between(500_000, SLOWEST_TRANSFER_US);
         }
@@ -161,7 +161,8 @@ impl Faults {
         faults
     }
 
-    /// Applies the reduction after all values are drawn, so that the remaining faults are unchanged.
+    /// Removes faults and load to minimize a failing run. Called after all random values are drawn, so that
+    /// the remaining faults are unchanged.
     fn reduce(&mut self, reduction: &Reduction) {
         self.load_us = self.load_us.min(reduction.load_us.unwrap_or(u64::MAX));
         for rate in &reduction.disabled_faults {

@@ -192,7 +192,7 @@ impl World {
     }
 }
 
-/// The coverage label for the outcome of a request on the transactional key group.
+/// The coverage counter name for the outcome of a request on the keys that are written together in one transaction.
 fn key_group_coverage_label(request: &Request) -> Option<&'static str> {
     let done = matches!(request.outcome, Outcome::Completed(_, CallResult::Done { .. }));
     if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {

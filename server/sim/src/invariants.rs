@@ -18,57 +18,58 @@ const CLOCK_SLACK_US: u64 = 100_000;
 /// The invariant that was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
-    /// Two leaders in one term.
+    /// Violation: two leaders in one term.
     OneLeader,
-    /// One member voted for two candidates in one term.
+    /// Violation: one member voted for two candidates in one term.
     OneVote,
-    /// A member's term, commit index or applied index decreased, or durable state was lost in a restart.
+    /// Violation: a member's term, commit index or applied index decreased, or durable state was lost in a restart.
     Monotone,
-    /// `applied <= commit <= last` does not hold.
+    /// Violation: `applied <= commit <= last` does not hold.
     Bounds,
-    /// Two members committed different entries at one index.
+    /// Violation: two members committed different entries at one index.
     CommittedPrefix,
-    /// An entry was committed without being synced on a majority.
+    /// Violation: an entry was committed without being synced on a majority.
     Durable,
-    /// A member's state differs from the result of applying the committed entries.
+    /// Violation: a member's state differs from the result of applying the committed entries.
     State,
-    /// `modifiedIndex` did not rise by exactly one.
+    /// Violation: `modifiedIndex` did not rise by exactly one.
     Index,
-    /// A request was applied twice, or was applied although reported as definitely not applied.
+    /// Violation: a request was applied twice, or was applied although reported as definitely not applied.
     AppliedOnce,
-    /// A request got two replies.
+    /// Violation: a request got two replies.
     AnsweredOnce,
-    /// A request got no reply although its member is running.
+    /// Violation: a request got no reply although the member it was sent to is running.
     Answered,
-    /// A response contradicts the committed entries, or an acknowledged write was not committed.
+    /// Violation: a response contradicts the committed entries, or an acknowledged write was not committed.
     Answer,
-    /// A watch missed an event, or got one too many or out of order.
+    /// Violation: a watch missed an event, or got one too many or out of order.
     Watch,
-    /// A key expired early, or cluster time ran ahead of simulated time.
+    /// Violation: a key expired early, or cluster time ran ahead of simulated time.
     EarlyExpiry,
-    /// A key still exists long after its deadline.
+    /// Violation: a key still exists long after its deadline.
     LateExpiry,
-    /// The history of a key is not linearizable.
+    /// Violation: the history of a key is not linearizable.
     Linearizable,
-    /// A membership does not match the committed changes, an ID was reused, or a removed member keeps running.
+    /// Violation: a membership does not match the committed changes, an ID was reused, or a removed member
+    /// keeps running.
     Membership,
-    /// A member's feature level differs from the level implied by the committed entries.
+    /// Violation: a member's feature level differs from the level implied by the committed entries.
     Level,
-    /// A member failed to recover from its disk.
+    /// Violation: a member failed to recover from its disk.
     Recovery,
-    /// A member hit a fatal error.
+    /// Violation: a member hit a fatal error.
     Fatal,
-    /// The log was compacted beyond the last durable snapshot.
+    /// Violation: the log was compacted beyond the last durable snapshot.
     Compaction,
-    /// A snapshot was delivered, but the sender has already compacted the entries that follow it.
+    /// Violation: a snapshot was delivered, but the sender has already compacted the entries that follow it.
     Outrun,
-    /// No leader was elected in time after the faults stopped.
+    /// Violation: no leader was elected in time after the faults stopped.
     Election,
-    /// A write failed after the faults stopped.
+    /// Violation: a write failed after the faults stopped.
     CalmWrite,
-    /// Members did not converge after the faults stopped.
+    /// Violation: members did not converge after the faults stopped.
     Convergence,
-    /// The code panicked.
+    /// Violation: the code panicked.
     Panic,
     /// Not a violation: the run stopped at the requested event.
     Stopped,
@@ -188,7 +189,7 @@ fn same_ids(one: &Membership, other: &Membership) -> bool {
         && one.learners_next == other.learners_next
 }
 
-/// The start and TTL of a write, looked up by its unique value.
+/// The start time and TTL of a write with a TTL. Each write has a unique value, which serves as the lookup key.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     since_us: u64,
@@ -485,7 +486,7 @@ impl Oracle {
         })
     }
 
-    /// Checks that the keys of the transactional group all exist exactly as long as their lease does.
+    /// Checks that the keys written together in one transaction all exist exactly as long as their lease does.
     fn check_group(&self) -> CheckResult {
         let view = self.reference.view();
         let value = |path| view.get(&key(path), false).ok().and_then(|node| node.value);
@@ -574,7 +575,8 @@ impl Oracle {
         }
     }
 
-    /// The event with this index; indexes and events have no gaps, which is checked as they come.
+    /// The committed event with this store index. It is looked up by position, since indexes are checked for
+    /// gaps when events are recorded.
     pub(crate) fn event(&self, index: u64) -> Option<&Arc<Event>> {
         self.events.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }

@@ -102,7 +102,8 @@ struct Write {
 pub(crate) struct Model {
     /// The state that must survive a crash.
     pub(crate) synced: LogState,
-    /// Other hard states that may be on disk: a snapshot made them indistinguishable during recovery.
+    /// Other hard states that may be on disk. Recovery adjusts the hard state to the snapshot, so the model
+    /// could not determine which one survived.
     ambiguous_hard_states: Vec<HardState>,
     /// Writes that a crash may lose, oldest first.
     unsynced: VecDeque<Write>,
@@ -228,7 +229,8 @@ impl Model {
             }
             state.entries = recovered.entries.iter().cloned().collect();
             state.hard_state.clone_from(&recovered.hard_state);
-            // Recovery wrote a snapshot record with the hard state, which resolves the ambiguity.
+            // Recovery wrote the hard state along with a snapshot record, so the model now knows which hard
+            // state is on disk.
             self.ambiguous_hard_states.clear();
         }
         state.snapshot.clone_from(&recovered.snapshot);

@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Occasionally writes the key group in a transaction, or renews or deletes its lease.
+    /// Occasionally writes a group of keys in one transaction, or renews or deletes the lease that they share.
     fn write_groups(&mut self) {
         if self.reduction.no_groups || self.workload.group_prng().below(8) > 0 {
             return;

@@ -139,7 +139,7 @@ impl Network {
     }
 }
 
-/// Every link, in both directions, between one side and the rest.
+/// The links to block, in both directions, to partition the members in `side` from the rest.
 pub(crate) fn partition_links(members: &[u64], side: &[u64]) -> Vec<(u64, u64)> {
     let mut links = Vec::new();
     for a in members {
@@ -152,7 +152,7 @@ pub(crate) fn partition_links(members: &[u64], side: &[u64]) -> Vec<(u64, u64)> 
     links
 }
 
-/// Every link but those between neighbours in a ring.
+/// The links to block so that each member can reach only its neighbours in a ring.
 pub(crate) fn non_neighbour_links(members: &[u64]) -> Vec<(u64, u64)> {
     let count = members.len();
     let mut links = Vec::new();

@@ -7,7 +7,7 @@ use crate::world::{SimEvent, World};
 
 /// Maximum delay until a member detects that a peer is down.
 const MAX_DETECTION_DELAY_US: u64 = 20_000;
-/// Maximum interval between false alarms.
+/// Maximum interval between false reports that the leader is down.
 const MAX_FALSE_ALARM_INTERVAL_US: u64 = 4_000_000;
 
 /// The peer-down detection settings of one seed.

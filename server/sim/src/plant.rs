@@ -3,100 +3,101 @@
 
 use crate::invariants::Invariant;
 
-/// One planted bug.
+/// A bug injected on purpose, to prove that the simulator detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlantedBug {
-    /// Messages of a `Persist` are sent before its write is synced.
+    /// Injected bug: messages of a `Persist` are sent before its write is synced.
     SendBeforeSync,
-    /// A `Persist` is reported as done before its write is synced.
+    /// Injected bug: a `Persist` is reported as done before its write is synced.
     PersistedBeforeSync,
-    /// A crash loses a synced term and vote.
+    /// Injected bug: a crash loses a synced term and vote.
     HardStateLost,
-    /// A crash loses synced entries.
+    /// Injected bug: a crash loses synced entries.
     EntriesLost,
-    /// Some replies are delivered twice.
+    /// Injected bug: some replies are delivered twice.
     ReplyTwice,
-    /// Some replies are not delivered.
+    /// Injected bug: some replies are not delivered.
     ReplyLost,
-    /// Replies are delivered to the oldest pending request.
+    /// Injected bug: replies are delivered to the oldest pending request.
     ReplySwapped,
-    /// Quorum reads are served immediately from local state.
+    /// Injected bug: quorum reads are served immediately from local state.
     ReadWithoutQuorum,
-    /// Some events do not reach their watch.
+    /// Injected bug: some events do not reach their watch.
     NotifyLost,
-    /// A failed snapshot transfer is not reported to the sender.
+    /// Injected bug: a failed snapshot transfer is not reported to the sender.
     SnapshotReportLost,
-    /// A member's clock jumps ahead by an hour now and then.
+    /// Injected bug: a member's clock jumps ahead by an hour now and then.
     ClockJump,
-    /// Corrupt messages are accepted.
+    /// Injected bug: corrupt messages are accepted.
     FrameUnchecked,
-    /// A learner can be promoted no matter how far it lags.
+    /// Injected bug: a learner can be promoted no matter how far it lags.
     PromoteEarly,
-    /// A removed member is restarted with its old membership.
+    /// Injected bug: a removed member is restarted with its old membership.
     RemovedRestarts,
-    /// A member comes back under its old id with an empty disk.
+    /// Injected bug: a member comes back under its old id with an empty disk.
     IdReused,
-    /// Snapshots are read without their membership.
+    /// Injected bug: snapshots are read without their membership.
     RosterLost,
-    /// Snapshots are read without their feature level.
+    /// Injected bug: snapshots are read without their feature level.
     LevelLost,
-    /// The log is written and reported as durable without a sync.
+    /// Injected bug: the log is written and reported as durable without a sync.
     SyncForgotten,
-    /// A failed sync is treated as successful.
+    /// Injected bug: a failed sync is treated as successful.
     SyncErrorIgnored,
-    /// A segment is renamed into place before it is synced.
+    /// Injected bug: a segment is renamed into place before it is synced.
     SegmentNamedBeforeSync,
-    /// Directories are not synced.
+    /// Injected bug: directories are not synced.
     NamesNotSynced,
-    /// A snapshot is renamed into place before it is synced.
+    /// Injected bug: a snapshot is renamed into place before it is synced.
     SnapshotNamedBeforeSync,
-    /// The WAL's snapshot record is written before the snapshot itself.
+    /// Injected bug: the WAL's snapshot record is written before the snapshot itself.
     MarkBeforeSnapshot,
-    /// Term, vote and commit are not written.
+    /// Injected bug: term, vote and commit are not written.
     HardStateNotWritten,
-    /// A vote is not written.
+    /// Injected bug: a vote is not written.
     VoteNotWritten,
-    /// Entries that replace others are not written.
+    /// Injected bug: entries that replace others are not written.
     TruncationNotWritten,
-    /// The log is compacted up to the newest snapshot, although the older one may be needed.
+    /// Injected bug: the log is compacted up to the newest snapshot, although the older one may be needed.
     LogCutTooFar,
-    /// A torn batch is accepted as far as it was written.
+    /// Injected bug: a torn batch is accepted as far as it was written.
     TornTailAccepted,
-    /// Record checksums are not verified.
+    /// Injected bug: record checksums are not verified.
     ChecksumUnchecked,
-    /// A candidate counts a rejected vote as granted.
+    /// Injected bug: a candidate counts a rejected vote as granted.
     RefusalTakenForVote,
-    /// A vote rejection is sent as a granted vote.
+    /// Injected bug: a vote rejection is sent as a granted vote.
     VoteGivenTwice,
-    /// A member reports a last index below its commit index.
+    /// Injected bug: a member reports a last index below its commit index.
     LogShownShort,
-    /// A received snapshot is not the one that was sent.
+    /// Injected bug: a received snapshot is not the one that was sent.
     SnapshotAltered,
-    /// Some writes advance the index without an event.
+    /// Injected bug: some writes advance the index without an event.
     IndexWithoutEvent,
-    /// The driver retries requests that timed out.
+    /// Injected bug: the driver retries requests that timed out.
     RetriedByDriver,
-    /// TTLs are multiplied by 1000.
+    /// Injected bug: TTLs are multiplied by 1000.
     TtlMisread,
-    /// A snapshot is reported as durable before it is written.
+    /// Injected bug: a snapshot is reported as durable before it is written.
     SnapshotReportedEarly,
-    /// Vote responses are lost.
+    /// Injected bug: vote responses are lost.
     VotesLost,
-    /// One member gets no entries after the faults, and its clients are served by the leader.
+    /// Injected bug: one member gets no log entries after the faults stop, which is masked by the leader
+    /// serving its clients.
     MemberHidden,
-    /// Some messages are truncated in transit without detection.
+    /// Injected bug: some messages are truncated in transit without detection.
     FrameShort,
-    /// The driver panics when a certain member leads.
+    /// Injected bug: the driver panics when a certain member leads.
     DriverPanics,
-    /// Almost no log is retained for lagging members.
+    /// Injected bug: almost no log is retained for lagging members.
     LogKeptShort,
-    /// v3 range requests are served immediately from local state.
+    /// Injected bug: v3 range requests are served immediately from local state.
     V3ReadWithoutQuorum,
-    /// A member acknowledges a lease renewal that the leader never records.
+    /// Injected bug: a member acknowledges a lease renewal that the leader never records.
     V3RenewalNotNoted,
-    /// A watch response ends in the middle of a revision.
+    /// Injected bug: a watch response ends in the middle of a revision.
     V3RevisionDivided,
-    /// A watch response reports the latest revision although earlier events are still pending.
+    /// Injected bug: a watch response reports the latest revision although earlier events are still pending.
     V3ProgressEarly,
 }
 

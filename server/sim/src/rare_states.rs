@@ -3,7 +3,8 @@
 use crate::world::World;
 use berth_replica::{Change, Role, Status};
 
-/// Coverage labels of the states worth reaching, apart from the faults themselves. Every occurrence is counted.
+/// Names of the coverage counters for rare cluster states that simulation runs should reach. Faults have
+/// their own counters. Every occurrence is counted.
 pub const RARE_STATES: [&str; 39] = [
     "one member",
     "three members",

@@ -4,7 +4,7 @@
 use crate::faults::RandomFault;
 use std::fmt;
 
-/// The parts of a run to disable.
+/// The parts of a simulation run to disable when minimizing a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reduction {
     /// When load and faults stop, in microseconds of virtual time.
@@ -17,7 +17,7 @@ pub struct Reduction {
     pub request_stride: u64,
     /// Disables watches.
     pub no_watches: bool,
-    /// Disables transactional writes of the key group.
+    /// Disables the requests that write a group of keys in one transaction.
     pub no_groups: bool,
     /// Disables targeted faults, which trigger on rare states.
     pub no_targeted_faults: bool,
@@ -25,7 +25,7 @@ pub struct Reduction {
     pub no_peer_down: bool,
     /// Keeps expiry running even while a full disk prevents renewals.
     pub no_expiry_pause: bool,
-    /// Stop after this many events, without a verdict.
+    /// Stops the simulation after this many events, without reporting a pass or a failure.
     pub until: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Reduction {
     }
 }
 
-/// Formats the reduction as command-line flags.
+/// Formats the disabled parts of the run as `berth-sim` command-line flags.
 impl fmt::Display for Reduction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(load_us) = self.load_us {

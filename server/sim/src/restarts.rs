@@ -13,7 +13,7 @@ use berth_replica::{Replica, ReplicaConfig};
 const TYPICAL_DOWNTIME_US: u64 = 600_000;
 
 impl World {
-    /// Starts every member that is down and belongs to the cluster, or may do so.
+    /// Starts every member that is down, including those whose addition to the cluster has an unknown outcome.
     pub(crate) fn start_all(&mut self) -> CheckResult {
         for at in 0..self.members.len() {
             if self.members[at].may_start() {

@@ -16,7 +16,7 @@ const ELECTION_DEADLINE_US: u64 = 5_000_000;
 const SPLIT_VOTE_TERM_THRESHOLD: u64 = 2;
 /// A healed cluster must complete a write or read within this time.
 const RESPONSE_TIMEOUT_US: u64 = 1_500_000;
-/// Longer than the maximum TTL plus the time to detect expiry.
+/// How long to wait for all keys with a TTL to expire: more than the maximum TTL plus the time to detect expiry.
 const KEY_EXPIRY_WAIT_US: u64 = (crate::workload::MAX_TTL + 2) * 1_000_000;
 
 /// The options of a simulation run.
@@ -26,11 +26,11 @@ pub struct Options {
     pub seed: u64,
     /// The initial cluster size.
     pub members: u64,
-    /// Whether members join, are promoted, removed and replaced meanwhile.
+    /// Whether members are added, promoted, removed and replaced during the run.
     pub churn: bool,
     /// Whether to run v3 clients too.
     pub v3: bool,
-    /// A bug to plant.
+    /// A bug to inject on purpose, to prove that the simulator detects it.
     pub plant: Option<PlantedBug>,
     /// The parts of the run to disable.
     pub reduction: Reduction,

@@ -52,7 +52,7 @@ impl From<WalError> for DiskError {
 /// Which unsynced operations survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashMode {
-    /// All survive: only the process crashed.
+    /// All unsynced operations survive, as when only the process crashes.
     KeepAll,
     LoseAll,
     /// Operations before a random point survive; the write at that point is torn at a random byte.

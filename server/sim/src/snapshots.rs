@@ -15,15 +15,15 @@ const DIR: &str = "snapshots";
 /// Size of a placeholder snapshot file: several sectors, so that it can be torn.
 const SNAPSHOT_FILE_BYTES: usize = 1_200;
 
-/// Number of states kept in memory for placeholder files; more than the snapshots that can be started and
-/// abandoned while two are retained.
+/// Number of store states kept in memory, since simulated snapshot files only refer to them. Large enough for
+/// the two retained snapshots plus any that are started and abandoned in the meantime.
 const MAX_CACHED_STATES: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
     files: SimFs,
     retained: RefCell<RetainedSnapshots>,
-    /// The state that each placeholder file represents, by file number.
+    /// The store state that each simulated snapshot file stands for, by file number.
     states: RefCell<BTreeMap<u64, (SnapshotMeta, Store)>>,
     next: u64,
 }

@@ -16,7 +16,7 @@ const TORN_BATCH_ONE_IN: u64 = 60;
 /// The number of writes sent through a member that cannot receive from the leader, and the maximum delay of each.
 const ONE_WAY_WRITES: u64 = 6;
 const ONE_WAY_WRITE_DELAY_US: u64 = 400_000;
-/// Maximum interval between the periodic faults, which need no trigger state.
+/// Maximum interval between the targeted faults that are injected on a timer instead of in a particular cluster state.
 const MAX_INTERVAL_US: u64 = 6_000_000;
 
 /// A targeted fault: a trigger state and the fault to inject.
@@ -92,7 +92,7 @@ impl World {
         !self.faults_stopped && self.targeted_faults.should_inject(fault)
     }
 
-    /// Injects the periodic faults, which need no trigger state.
+    /// Injects the targeted faults that run on a timer instead of in a particular cluster state.
     pub(crate) fn inject_periodic_faults(&mut self) {
         if self.faults_stopped {
             return;
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// Trigger: a network fault has started.
+    /// When a network fault starts, may send writes through a member that cannot receive from the leader.
     pub(crate) fn inject_on_network_fault(&mut self) {
         let Some(leader) = (0..self.members.len()).find(|at| self.is_leader(*at)) else {
             return;
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// Trigger: entries are about to be written.
+    /// May schedule a crash when a member is about to write several log entries.
     pub(crate) fn inject_on_batch(&mut self, at: usize, entries: usize) {
         let due = entries > 1 && self.targeted_faults.enabled.contains(&TargetedFault::Batch);
         if due && !self.faults_stopped && self.targeted_faults.prng.below(TORN_BATCH_ONE_IN) == 0 {
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// Trigger: a received snapshot is about to be written.
+    /// May schedule a crash or open a watch when a member is about to write a received snapshot.
     pub(crate) fn inject_on_snapshot_install(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Install) {
             self.members[at].crash_on_write = true;
@@ -158,14 +158,14 @@ impl World {
         }
     }
 
-    /// Trigger: a local snapshot is about to be saved.
+    /// May schedule a crash when a member is about to save a local snapshot.
     pub(crate) fn inject_on_snapshot_save(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Saving) {
             self.members[at].crash_countdown = Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
         }
     }
 
-    /// Trigger: a member has applied a membership change.
+    /// May inject a crash or partition when an applied membership change enters joint consensus.
     pub(crate) fn inject_on_membership_change(&mut self, at: usize) {
         let replica = self.members[at].replica.as_ref();
         if !replica.is_some_and(|replica| replica.membership().is_joint()) || !self.should_inject(TargetedFault::Joint)
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// Trigger: a membership change is requested.
+    /// May inject a network fault when a member's promotion or removal is requested.
     pub(crate) fn inject_on_change_request(&mut self, change: &Change) {
         match change {
             Change::Promote { .. } | Change::Replace { .. } => {

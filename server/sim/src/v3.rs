@@ -395,7 +395,7 @@ fn compare_and_swap_txn(key: u64, expected: i64, value: Option<u64>) -> TxnReque
     }
 }
 
-/// Converts the result of a compare-and-swap for the history.
+/// Converts the result of a compare-and-swap to the outcome recorded for the linearizability checker.
 fn swap_result(applied: Option<V3Applied>) -> CallOutcome {
     let Some(V3Applied {
         revision,

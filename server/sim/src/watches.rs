@@ -63,7 +63,7 @@ impl WatchTracker {
         self.open.len()
     }
 
-    /// One of the open watches of a member.
+    /// Picks one of a member's open watches, using the random number `draw`.
     pub(crate) fn pick_member_watch(&self, member: u64, draw: u64) -> Option<WatchId> {
         let own: Vec<WatchId> = self
             .open

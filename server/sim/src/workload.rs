@@ -35,20 +35,20 @@ pub(crate) enum ClientCall {
     RemoveAll,
     /// Writes a lease key and two attached keys in one transaction; with `fails`, one of the writes is rejected.
     Group { value: u64, ttl: u64, fails: bool },
-    /// Renews the group's lease.
+    /// Renews the lease shared by the keys that `Group` writes in one transaction.
     RenewGroup,
-    /// Deletes the group's lease.
+    /// Deletes the lease shared by the keys that `Group` writes in one transaction.
     DeleteGroup,
 }
 
 /// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// In flight.
+    /// The request is in flight.
     Pending,
-    /// Definitely not applied.
+    /// The request was definitely not applied.
     Rejected,
-    /// May or may not have been applied.
+    /// The request may or may not have been applied.
     Unknown,
     /// The time and result of the keyspace's response.
     Completed(u64, CallResult),
@@ -149,7 +149,7 @@ impl Workload {
         self.add(member, key("/k/0"), call, now_us)
     }
 
-    /// A read of each key.
+    /// Generates a read request for each key.
     pub(crate) fn read_all(&mut self, member: u64, now_us: u64) -> Vec<u64> {
         let plain = (0..self.keys).map(|at| format!("/k/{at}"));
         let leased = (0..self.lease_keys).map(|at| format!("/t/{at}"));
@@ -181,13 +181,14 @@ impl Workload {
         &mut self.group_prng
     }
 
-    /// Generates a random request on the key group.
+    /// Generates a random write, renewal or delete for the group of keys that share one lease.
     pub(crate) fn random_group_request(&mut self, member: u64, now_us: u64) -> u64 {
         let call = match self.group_prng.below(8) {
             0..3 => ClientCall::RenewGroup,
             3 => ClientCall::DeleteGroup,
             which => {
-                // Group values are far above the sequential values of other requests.
+                // Transactions number their values in a separate, much higher range, so they never collide
+                // with other requests' values.
                 self.next_group += 1;
                 ClientCall::Group {
                     value: self.next_group,
@@ -324,8 +325,8 @@ impl ClientCall {
     }
 }
 
-/// The transaction that writes the key group. The attached keys get the lease's value with a letter prefix,
-/// to keep that value unique.
+/// Builds the transaction that writes a lease key and its attached keys. The attached keys' values get a
+/// letter prefix, so that only the lease key holds the number that identifies this write.
 fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
     let lease = Put::file(key(GROUP_LEASE), encode_value(value)).with_ttl(ttl);
     let member = |path| Put {
@@ -463,7 +464,8 @@ fn add_removals(
         let (invoke, call) = if event.action == Action::Expire {
             (0, Call::Expire)
         } else {
-            // A delete that no client requested is invoked at `NEVER`, so that the checker flags it.
+            // A delete that no client requested gets the impossible start time `NEVER`, so that the
+            // linearizability checker flags it.
             (
                 unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER),
                 Call::Delete,
@@ -501,7 +503,7 @@ fn encode_value(value: u64) -> Value {
     value.to_string().into_bytes().into()
 }
 
-/// Parses a value as its unique number.
+/// Parses a stored value back into the unique number that identifies its write.
 pub(crate) fn decode_value(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }

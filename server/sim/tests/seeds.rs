@@ -15,7 +15,8 @@ const FULL_MULTIPLIER: u64 = 3;
 /// Each planted bug must be detected within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
-/// These seeds are tried first. When the simulator changes, the search still finds others, and the test prints them.
+/// Seeds known to detect these injected bugs; they are tried first. If they stop working after a simulator
+/// change, the test searches for others and prints them.
 const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
     (PlantedBug::SnapshotReportLost, 79),
     (PlantedBug::MarkBeforeSnapshot, 79),

@@ -43,7 +43,7 @@ pub struct Applied {
     /// The events, in the order of their indexes: one for a write, any number for a `Tick` and a transaction, none for a
     /// `Bump`.
     pub events: Vec<Arc<Event>>,
-    /// More nodes are due than one `Tick` can expire; propose another `Tick`.
+    /// Whether more keys have expired than one `Tick` command can remove, so that another `Tick` must be proposed.
     pub more_due: bool,
     /// The result of a change to users or roles.
     pub auth: Option<AuthOutcome>,
@@ -89,8 +89,8 @@ impl Store {
             .or_else(|| self.deadlines.earliest())
     }
 
-    /// The highest [`Kind::level`] that can be inferred from the state. Commands that left no trace may have
-    /// had a higher level.
+    /// The highest feature level ([`Kind::level`]) evident from the stored data. A lower bound: an applied
+    /// command may have needed a higher level without leaving any data behind.
     pub fn level(&self) -> u16 {
         if self.v3.token_key.is_some() {
             LIMITS_LEVEL

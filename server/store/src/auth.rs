@@ -32,7 +32,7 @@ pub const MAX_PATTERN_BYTES: usize = MAX_KEY_BYTES + 2;
 /// rejected.
 pub const MAX_AUTH_BYTES: usize = 2 << 20;
 
-/// Overhead counted for each string.
+/// Bytes added to each string's length when counting users and roles against [`MAX_AUTH_BYTES`].
 const STRING_OVERHEAD_BYTES: usize = 32;
 
 /// Maximum length of a password hash; bcrypt hashes are 60 bytes.
@@ -80,9 +80,9 @@ pub struct Permissions {
 /// The kind of access that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Get, watch.
+    /// Read access, needed for get and watch.
     Read,
-    /// Any operation other than get and watch.
+    /// Write access, needed for any operation other than get and watch.
     Write,
 }
 
@@ -98,7 +98,7 @@ pub struct Auth {
     permissions: OrdMap<String, Arc<[Permission]>>,
     /// The auth revision: the number of changes made through the v3 API.
     revision: u64,
-    /// The total accounted size of all users and roles.
+    /// The total size of all users and roles, as counted against [`MAX_AUTH_BYTES`].
     bytes: usize,
     /// The sum of the hashes of all users and roles.
     hash: u64,

@@ -17,9 +17,9 @@ pub enum CodecError {
     /// The input exceeds the size limit.
     #[error("{bytes} bytes are more than {limit}")]
     TooLarge {
-        /// The actual size.
+        /// Size of the oversized input, in bytes.
         bytes: usize,
-        /// The maximum size.
+        /// The size limit that was exceeded, in bytes.
         limit: usize,
     },
     /// Written by another, probably newer, version.

@@ -64,7 +64,8 @@ pub enum Kind {
     },
     /// Advances cluster time to `cluster_ms` and expires up to [`crate::EXPIRIES_PER_TICK`] due nodes.
     Tick,
-    /// Increments the index without a visible event, mirroring the internal writes of other implementations.
+    /// Increments the store index without a visible event, to mirror the index that another implementation
+    /// uses up for an internal write.
     Bump,
     /// Changes users and roles.
     Auth(AuthChange),
@@ -81,7 +82,7 @@ pub struct Put {
     pub key: Key,
     /// The value of a file; empty is the same as absent.
     pub value: Value,
-    /// A directory instead of a file.
+    /// Whether to write a directory instead of a file.
     pub dir: bool,
     /// TTL in seconds from the command's cluster time; `None` means no expiry.
     pub ttl: Option<u64>,
@@ -101,7 +102,7 @@ pub struct Condition {
 }
 
 impl Put {
-    /// A permanent file.
+    /// Creates a put of a v2 file (a key with a value) without a TTL.
     pub fn file(key: Key, value: impl Into<Value>) -> Put {
         Put {
             key,
@@ -113,7 +114,7 @@ impl Put {
         }
     }
 
-    /// A permanent directory.
+    /// Creates a put of a v2 directory without a TTL.
     pub fn directory(key: Key) -> Put {
         Put {
             key,

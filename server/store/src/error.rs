@@ -5,7 +5,7 @@ use std::fmt;
 /// A v2 API error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreError {
-    /// `errorCode`.
+    /// The numeric `errorCode` of the v2 error response.
     pub code: u16,
     /// `cause`: the key, or the comparison that failed.
     pub cause: String,
@@ -17,7 +17,7 @@ pub struct StoreError {
 pub mod code {
     /// There is no such key.
     pub const KEY_NOT_FOUND: u16 = 100;
-    /// A condition does not hold.
+    /// The `prevValue` or `prevIndex` condition does not hold.
     pub const COMPARE_FAILED: u16 = 101;
     /// The key is a directory.
     pub const NOT_A_FILE: u16 = 102;
@@ -47,11 +47,11 @@ pub mod code {
     pub const INDEX_NOT_A_NUMBER: u16 = 203;
     /// A parameter has no valid value.
     pub const INVALID_FIELD: u16 = 209;
-    /// The form cannot be parsed.
+    /// The request's URL-encoded form cannot be parsed.
     pub const INVALID_FORM: u16 = 210;
-    /// A refresh with a value.
+    /// A TTL refresh request included a value, which is not allowed.
     pub const REFRESH_WITH_VALUE: u16 = 211;
-    /// A refresh without a TTL.
+    /// A TTL refresh request did not include a TTL.
     pub const REFRESH_WITHOUT_TTL: u16 = 212;
     /// Consensus failed; the request may or may not have been applied.
     pub const RAFT_INTERNAL: u16 = 300;

@@ -7,19 +7,19 @@ use crate::tree::Node;
 /// The `action` of a v2 event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Created or replaced.
+    /// The key was created or replaced.
     Set,
-    /// Created, including in-order keys.
+    /// The key was created; also used for in-order keys.
     Create,
-    /// Changed.
+    /// An existing key was updated.
     Update,
-    /// Changed by compare-and-swap.
+    /// The key was updated by compare-and-swap.
     CompareAndSwap,
-    /// Removed.
+    /// The key was deleted.
     Delete,
-    /// Removed by compare-and-delete.
+    /// The key was deleted by compare-and-delete.
     CompareAndDelete,
-    /// Removed because its TTL expired.
+    /// The key was removed because its TTL expired.
     Expire,
 }
 
@@ -55,7 +55,7 @@ pub struct Event {
     pub index: u64,
     /// The cluster time at which the change was applied; `ttl` fields are relative to it.
     pub cluster_ms: u64,
-    /// The node after the change. A removed node has no value, and this index as its `modified`.
+    /// The node after the change. A removed node has no value, and its `modifiedIndex` is this event's index.
     pub node: EventNode,
     /// The node before the change, if there was one.
     pub prev: Option<EventNode>,
@@ -74,9 +74,9 @@ pub struct EventNode {
     pub dir: bool,
     /// The expiry time, in milliseconds of cluster time.
     pub deadline: Option<u64>,
-    /// `modifiedIndex`.
+    /// The store index at which the node was last modified (`modifiedIndex`).
     pub modified: u64,
-    /// `createdIndex`.
+    /// The store index at which the node was created (`createdIndex`).
     pub created: u64,
 }
 
@@ -132,12 +132,12 @@ impl Event {
         self.action.removes() && self.node.dir
     }
 
-    /// The `ttl` field of `node`.
+    /// The node's remaining TTL in seconds after the change, for the response's `ttl` field.
     pub fn ttl(&self) -> Option<i64> {
         ttl_field(self.node.deadline?, self.cluster_ms)
     }
 
-    /// The `ttl` field of `prev`; an expired node has none.
+    /// The node's remaining TTL in seconds before the change; `None` for an expiry event.
     pub fn prev_ttl(&self) -> Option<i64> {
         if self.action == Action::Expire {
             return None;

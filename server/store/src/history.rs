@@ -12,7 +12,7 @@ pub const HISTORY_EVENTS: usize = 1000;
 #[derive(Clone, Default)]
 pub(crate) struct History {
     slots: VecDeque<Option<Arc<Event>>>,
-    /// The index of the last slot.
+    /// The newest store index in the event history.
     newest: u64,
     /// A running hash of all events so far.
     hash: u64,

@@ -110,12 +110,12 @@ impl Key {
         Key(Arc::from(&b"/"[..]))
     }
 
-    /// Whether it is `/`.
+    /// Whether this is the root key, `/`.
     pub fn is_root(&self) -> bool {
         self.0.len() == 1
     }
 
-    /// The whole path.
+    /// The key's full path as bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

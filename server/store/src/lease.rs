@@ -197,7 +197,8 @@ impl Store {
         Ok(())
     }
 
-    /// The number of the already validated lease that a put attaches its key to.
+    /// Returns the ID of the lease that the put attaches its key to, registering the lease if needed.
+    /// `check_lease` must have passed.
     pub(crate) fn lease_of(&mut self, put: &Put) -> Option<LeaseNumber> {
         let lease = put.lease.as_ref()?;
         let deadline = self.tree.get(lease)?.deadline;

@@ -24,7 +24,7 @@ type HashedNode = (Arc<Node>, u64);
 #[derive(Clone, Default)]
 struct Page {
     nodes: OrdMap<Key, HashedNode>,
-    /// The sum of the hashes.
+    /// The sum of the hashes of this page's nodes.
     hash: u64,
     /// The number of nodes with a TTL or lease.
     expiring: usize,

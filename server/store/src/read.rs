@@ -47,7 +47,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// The `ttl` field at the given cluster time.
+    /// The node's remaining TTL in seconds at the given cluster time, for the response's `ttl` field.
     pub fn ttl(&self, cluster_ms: u64) -> Option<i64> {
         Some(remaining_seconds(self.deadline?, cluster_ms)).filter(|seconds| *seconds != 0)
     }
@@ -211,7 +211,8 @@ impl View {
         }
     }
 
-    /// The recursion is bounded by the maximum key depth.
+    /// Lists a directory's non-hidden children, reading at most `budget` nodes. The recursion is limited by
+    /// the maximum key depth.
     fn children(&self, parent: &Key, recursive: bool, budget: &mut usize) -> Vec<NodeView> {
         let mut children = Vec::new();
         let (mut from, to) = descendant_range(parent.as_bytes());

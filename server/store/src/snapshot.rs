@@ -43,7 +43,8 @@ const WITH_V3: u64 = 4;
 /// Maximum record size when reading: an event with two values of the maximum command size.
 const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 10);
 
-/// No store reaches this index. A larger one in a header is corruption and could cause overflows.
+/// Maximum store index accepted in a snapshot header. No real store reaches it, so a larger one is corruption
+/// and could cause overflows.
 const MAX_INDEX: u64 = u64::MAX >> 1;
 
 /// Why a snapshot cannot be restored.
@@ -85,7 +86,7 @@ pub enum SnapshotError {
     /// An event does not match its history slot.
     #[error("snapshot event {index} is not valid")]
     Event {
-        /// The expected index.
+        /// The store index that the history event should have had.
         index: u64,
     },
     /// The hash does not match: the data is corrupt.
@@ -390,15 +391,15 @@ pub struct Restorer {
 #[derive(Debug)]
 struct Header {
     nodes: u64,
-    /// How many slots the history has.
+    /// The number of event history slots in the snapshot, one per store index.
     slots: usize,
     tree_hash: u64,
     history_hash: u64,
-    /// Users and roles follow.
+    /// Whether the snapshot contains user and role records.
     has_auth: bool,
-    /// Leases follow.
+    /// Whether the snapshot contains v2 lease records.
     has_leases: bool,
-    /// v3 records follow.
+    /// Whether the snapshot contains v3 records.
     has_v3: bool,
 }
 
@@ -567,7 +568,8 @@ impl Restorer {
     fn restore_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
         let slots = self.header.as_ref().map_or(0, |header| header.slots);
         let left = slots.saturating_sub(self.slots.len());
-        // The last remaining slot has the newest index.
+        // The event history ends at the store's current index, so count back by the slots still to be read to
+        // get this slot's index.
         let index = (self.store.index + 1).saturating_sub(left as u64);
         if left == 0 || event.as_ref().is_some_and(|event| event.index != index) {
             return Err(SnapshotError::Event { index });

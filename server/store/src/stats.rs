@@ -23,19 +23,19 @@ impl Count {
 /// Counters by action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// `set` operations.
+    /// Counts of `set` operations.
     pub sets: Count,
-    /// `delete` operations.
+    /// Counts of `delete` operations.
     pub deletes: Count,
-    /// `update` operations.
+    /// Counts of `update` operations.
     pub updates: Count,
-    /// `create` operations, including in-order keys.
+    /// Counts of `create` operations, including in-order keys.
     pub creates: Count,
-    /// `compareAndSwap` operations.
+    /// Counts of `compareAndSwap` operations.
     pub swaps: Count,
-    /// `compareAndDelete` operations.
+    /// Counts of `compareAndDelete` operations.
     pub compare_deletes: Count,
-    /// Expired nodes.
+    /// The number of nodes removed by expiry.
     pub expired: u64,
 }
 
@@ -62,7 +62,7 @@ impl Stats {
         numbers
     }
 
-    /// The inverse of [`Stats::to_array`].
+    /// Restores the counters from the array that [`Stats::to_array`] produces.
     pub(crate) fn from_array(numbers: [u64; 13]) -> Stats {
         let count = |at: usize| Count {
             success: numbers[2 * at],

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Conditions and writes. The conditions are evaluated before the first write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// The preconditions.
+    /// The conditions that must all hold for the writes to be applied.
     pub conditions: Vec<Requirement>,
     /// The writes, in order: sets, creates, updates and deletes, including conditional ones.
     pub writes: Vec<Kind>,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Node {
-    /// `None` for a directory.
+    /// The node's value; `None` for a directory.
     pub(crate) value: Option<Value>,
     pub(crate) created: u64,
     pub(crate) modified: u64,
@@ -47,11 +47,12 @@ impl Node {
 pub(crate) enum Lookup {
     Root,
     Found(Arc<Node>),
-    /// The key does not exist; its first `first` bytes are the shortest missing prefix.
+    /// The key does not exist; `first` is the byte length of its shortest path prefix that is missing.
     Missing {
         first: usize,
     },
-    /// The key cannot exist, because its first `file` bytes are the key of a file.
+    /// The key cannot exist because an ancestor is a file, not a directory; `file` is the byte length of that
+    /// ancestor's path.
     Blocked {
         file: usize,
     },

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 /// Approximate memory overhead of a compare or a write, excluding its data.
 const OPERATION_BYTES: usize = 256;
-/// Approximate memory cost of a range in a write transaction: it retains the parts of the map that the next
-/// write modifies.
+/// Approximate memory cost of a range read inside a write transaction: its result keeps alive the parts of
+/// the copy-on-write map that the next write replaces.
 pub const RANGE_BYTES: usize = 4 << 10;
 
 /// A v3 write and its caller.
@@ -40,11 +40,11 @@ pub enum V3Write {
     /// A transaction with limits on its [`berth_mvcc::Cost`]. The limits are in the log entry, so that all
     /// members reach the same result.
     LimitedTxn {
-        /// The transaction.
+        /// The transaction to apply within the limits.
         txn: TxnRequest,
-        /// The maximum cost in steps.
+        /// The maximum work that the transaction may do, in the steps counted by [`berth_mvcc::Cost`].
         max_steps: u64,
-        /// The keyspace size in bytes that must not be exceeded by values reused through `ignore_value`.
+        /// The keyspace size limit in bytes, enforced for puts that reuse a key's current value through `ignore_value`.
         quota: u64,
     },
     /// Sets the token signing key, unless one is already set.
@@ -53,14 +53,14 @@ pub enum V3Write {
     Compact(i64),
     /// Grants a lease.
     Grant {
-        /// The lease ID.
+        /// ID of the lease to grant.
         id: i64,
         /// The TTL in seconds.
         ttl: i64,
     },
     /// Revokes a lease.
     Revoke(i64),
-    /// Revokes expired leases, each identified by ID and serial.
+    /// Revokes expired leases, each identified by its ID and the serial number of its grant.
     Expire(Vec<(i64, u64)>),
     /// Marks a member that is about to be added as a learner that only a client can promote.
     MarkManualLearner(u64),
@@ -104,7 +104,7 @@ impl V3Write {
         }
     }
 
-    /// See [`crate::Kind::level`].
+    /// The feature level that all members must support for this write; see [`crate::Kind::level`].
     pub(crate) fn level(&self) -> u16 {
         if matches!(self, V3Write::LimitedTxn { .. } | V3Write::SetTokenKey(_)) {
             LIMITS_LEVEL
@@ -118,7 +118,7 @@ impl V3Write {
         self.txn().map_or(0, TxnRequest::encoded_len)
     }
 
-    /// See [`crate::Kind::memory_bytes`].
+    /// Approximate memory that this write may add; see [`crate::Kind::memory_bytes`].
     pub(crate) fn memory_bytes(&self) -> usize {
         if let V3Write::Users(change) = self {
             return change.bytes();

@@ -41,7 +41,7 @@ pub enum RegisterOutcome {
     Cleared {
         /// The oldest index in the history.
         oldest: u64,
-        /// The requested index.
+        /// The index from which the watch asked to start.
         requested: u64,
     },
 }

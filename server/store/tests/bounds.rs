@@ -93,7 +93,7 @@ fn chunks_must_be_complete_and_in_order() {
 #[test]
 fn unknown_versions_are_refused() {
     let (number, mut chunk) = Store::new().chunks().next().unwrap();
-    // The length of the header and its tag come first.
+    // The snapshot version is the third byte, after the header record's length and tag.
     assert_eq!(chunk[2], 1);
     chunk[2] = 9;
     let error = Restorer::new().push(&number, &chunk).unwrap_err();

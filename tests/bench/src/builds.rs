@@ -13,7 +13,7 @@ use crate::compose;
 use crate::containers::import;
 use crate::stats::{median, print_table, rounds};
 
-/// Measured rounds per row; `BERTH_BENCH_ROUNDS` overrides it.
+/// Number of measured rounds per benchmark case; `BERTH_BENCH_ROUNDS` overrides it.
 const ROUNDS: usize = 15;
 
 /// A Dockerfile with ten steps after `FROM`, covering the common instructions.

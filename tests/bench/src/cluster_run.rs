@@ -189,7 +189,8 @@ fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String
         });
         response.is_ok_and(|response| response.json()["state"] == "StateLeader")
     };
-    // A gateway forwards this request to a member, but members are the oldest hosts and so are found first.
+    // A host that only proxies the store could also appear to be the leader, but the store members are the
+    // oldest hosts, so the search finds the real leader first.
     let leader = (0..count).find(is_leader).context("no host leads the store")?;
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);

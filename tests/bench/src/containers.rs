@@ -16,7 +16,7 @@ use crate::containers_many::ProcessMatcher;
 use crate::stats::{median, print_table, resident_mebibytes};
 use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
-/// The default number of measured rounds per row, after one warm-up round.
+/// The default number of measured rounds per benchmark case, after one warm-up round.
 const ROUNDS: usize = 50;
 
 pub(crate) fn rounds() -> usize {
@@ -27,8 +27,8 @@ pub(crate) fn rounds() -> usize {
 /// caches warmed by the previous start, unlike on a real host.
 const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
 
-/// Large enough for all containers of all rounds: an address is reusable only after the kernel tears down the
-/// exited container's network, which outlasts the next burst.
+/// The container subnet, large enough for all rounds: an address is reusable only after the kernel has torn
+/// down the exited container's network, which takes longer than the next burst of starts.
 const SUBNET: &str = "10.212.0.0/16";
 
 pub(crate) const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
@@ -160,7 +160,7 @@ pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BenchSelection {
     All,
-    /// Logs and published ports only.
+    /// Runs only the log and published-port throughput benchmarks.
     Throughput,
 }
 

@@ -12,7 +12,8 @@ use crate::stats::{median, print_table};
 
 /// Containers started concurrently in one burst.
 const BURST_SIZE: usize = 100;
-/// Measured bursts for Berth. Docker gets only one, because each takes it seconds.
+/// Number of bursts of concurrent container starts measured for Berth. Docker gets only one, because it needs
+/// seconds per burst.
 const BURST_ROUNDS: usize = 5;
 /// The number of containers running during the memory measurement.
 const IDLE_CONTAINERS: usize = 50;
@@ -108,7 +109,7 @@ fn total_pss_kib(processes: &[u32]) -> f64 {
     processes.iter().filter_map(pss_of).sum()
 }
 
-/// A daemon's processes: itself, its keeper, and any with its directory in their command line.
+/// PIDs of a daemon, its keeper (container shim), and any process with the daemon's directory in its command line.
 fn processes(directory: &str, daemon: u32) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {

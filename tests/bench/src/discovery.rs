@@ -99,7 +99,7 @@ fn start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Durati
     Ok(time)
 }
 
-/// Starts and stops containers on one host.
+/// Measures how quickly DNS reflects container starts and stops on one host.
 fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
@@ -121,7 +121,8 @@ fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
             time_until_dns_update(false, (dns, &name), stop)?,
         );
         container_request(&path, "DELETE", &name, "")?;
-        // The start response waits for the registration key, if the container gets one.
+        // Starting a container with a port also waits for its service registration in the store, so measure
+        // with and without a port.
         let with_port = start_latency(&path, &name, body)?;
         let without_port = start_latency(&path, &name, without_ports)?;
         // The first round is a warm-up.

@@ -9,7 +9,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::stats::cpu_seconds;
 
-/// How long to write.
+/// How long the benchmark keeps writing to the watched key.
 const WRITE_DURATION: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -11,7 +11,7 @@ use crate::containers::{Daemon, import};
 use crate::images_pull::{measure_starts, unpack_by_tar};
 use crate::stats::{median, print_table, rounds};
 
-/// Measured rounds of each row.
+/// Number of times each image operation is measured.
 const ROUNDS: usize = 3;
 /// The image's layer count and the size of each layer, which is filled with files from this machine.
 const LAYERS: usize = 12;
@@ -40,7 +40,8 @@ impl DaemonUnderTest {
         format!("{}/large:1", self.registry)
     }
 
-    /// Times pull, save, load of a missing image, and push to an empty repository.
+    /// Times four image operations: pull, save, load into a daemon that lacks the image, and push to an empty
+    /// repository.
     fn measure_round(&self, scratch: &Scratch, round: usize) -> anyhow::Result<[f64; 4]> {
         let (image, file) = (self.image(), scratch.join("saved.tar"));
         let file = file.to_string_lossy();

@@ -1,4 +1,5 @@
-//! Measures pull cost: against `tar` on the same layers, and as the effect on concurrent container starts.
+//! Compares image pull time with unpacking the same layers with `tar`, and measures how much a pull slows
+//! concurrent container starts.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +16,7 @@ use crate::stats::median;
 /// asynchronously, so the first starts in a series are the fastest.
 const BASELINE_DURATION: Duration = Duration::from_secs(10);
 
-/// Smaller blobs in an OCI layout are not layers.
+/// Minimum size for a blob in the OCI layout to be treated as an image layer.
 const MIN_LAYER_BYTES: u64 = 64 << 10;
 
 /// Unpacks an OCI layout's layers with one `tar` per CPU, then syncs once. Returns the milliseconds taken.

@@ -108,7 +108,7 @@ pub(crate) fn load_with_value_size(
     })
 }
 
-/// Writes the key that the loads use.
+/// Creates the key that the benchmark requests read and write.
 pub(crate) fn create_benchmark_key(address: SocketAddr) -> anyhow::Result<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let body = format!("value={}", "x".repeat(VALUE_BYTES));

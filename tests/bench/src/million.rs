@@ -27,8 +27,8 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_millis(5);
 /// requests take longer than [`BACKGROUND_INTERVAL`].
 const BACKGROUND_CLIENTS: u32 = 16;
 
-/// The minimum measurement time; a faster request is repeated, or followed by idle time if it cannot be. In a
-/// shorter window, one slow fsync would determine the 99th percentile.
+/// The minimum measurement time. A request that finishes sooner is repeated or, if it cannot be repeated,
+/// followed by idle time. In a shorter window, one slow fsync would determine the 99th percentile.
 const MEASUREMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The size of the large value, slightly below the store's limit.
@@ -104,7 +104,8 @@ fn import(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow:
     Ok(f64::from(keys) / milliseconds(started.elapsed()))
 }
 
-/// Runs a `berth` command without the harness's timeout; each of its requests has its own.
+/// Runs a `berth` command without the test harness's overall timeout, since each request that the command
+/// sends has its own timeout.
 fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<()> {
     let url = format!("http://{address}");
     let output = berth.command(&[&["--endpoints", &url], args].concat()).output()?;

@@ -28,7 +28,7 @@ struct Axis {
 }
 
 impl Axis {
-    /// Logarithmic when the values span more than a factor of 20.
+    /// Creates an axis that fits the values; it is logarithmic if they span more than a factor of 20.
     fn from_values(values: impl Iterator<Item = f64> + Clone) -> Self {
         let low = values.clone().fold(f64::INFINITY, f64::min);
         let high = values.fold(f64::NEG_INFINITY, f64::max);

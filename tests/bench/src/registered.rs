@@ -1,4 +1,5 @@
-//! Registers names as engines do: a host's names are attached to its lease, so one small write renews them all.
+//! Registers service names in the store as container engines do: a host's names are attached to its lease, so
+//! one small write renews them all.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;

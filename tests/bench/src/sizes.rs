@@ -30,7 +30,7 @@ const POOL: &str = "base=10.240.0.0/14,size=24";
 /// The benchmarks that can be run individually.
 pub(crate) const BENCHMARK_NAMES: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
 
-/// Prints each part's table as soon as it is ready, since the whole run takes minutes.
+/// Runs the selected benchmarks and prints each table as soon as it is ready, since the whole run takes minutes.
 pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     enter_new_netns();
     let berth = Berth::new(crate::berth_program()?);
@@ -197,7 +197,7 @@ fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
     })
 }
 
-/// `docker logs --since` for the last lines of a long log.
+/// Measures how long `docker logs --since` takes to return the last line of a long log.
 fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
     let mut engine = Engine::start_on(berth, &scratch, SUBNET, &[]);
@@ -226,7 +226,8 @@ fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
         for _ in 0..SAMPLES / 4 {
             times.push(milliseconds(|| {
                 let last = run(&["logs", "--since", "1s", &name]);
-                // `last` is appended to an unterminated line, so check only the suffix.
+                // The marker text `last` is appended to a log line that has no newline, so check only the end
+                // of the output.
                 ensure!(
                     last.trim_end().ends_with("last") && last.len() < 2000,
                     "{} bytes",

@@ -12,7 +12,7 @@ use crate::stats::{print_table, resident_mebibytes};
 
 /// The connection counts to measure.
 const CONNECTIONS: [u32; 3] = [1, 64, 256];
-/// Keys in the memory measurement.
+/// Number of keys written before memory usage is measured.
 const KEYS: u32 = 100_000;
 
 /// The requests to measure: method, query and label.

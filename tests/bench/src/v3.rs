@@ -1,4 +1,5 @@
-//! The v3 API beside the newest etcd that packages bring: requests, events, memory, a lost leader.
+//! Benchmarks the v3 API against the newest packaged etcd: request throughput, watch events, memory and
+//! leader failover.
 
 mod grpc;
 
@@ -46,16 +47,17 @@ struct SingleMember {
     scratch: Scratch,
 }
 
-/// Berth or a release of etcd.
+/// A server being benchmarked: Berth or a release of etcd.
 struct BenchmarkedServer {
     name: String,
-    /// One member per entry of [`LOADS`], with the results of its best round.
+    /// For each workload in [`LOADS`]: its own single-member server and the results of its best round.
     loaded: Vec<(SingleMember, Vec<f64>)>,
-    /// The memory and downtime results, which follow the load rows.
+    /// The memory and failover downtime results, printed after the throughput results.
     others: Vec<f64>,
 }
 
-/// Runs one round of a load. The first result is a rate.
+/// A function that runs one round of a workload. Its first result is the throughput per second, which decides
+/// the best round.
 type Load = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
 const LOADS: [Load; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];

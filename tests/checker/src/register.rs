@@ -16,7 +16,7 @@ pub const NEVER: u64 = u64::MAX;
 /// The register's value and modification index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RegisterValue {
-    /// Values are unique numbers.
+    /// The key's value: a number that is unique to the write that stored it.
     pub value: u64,
     /// etcd's `modifiedIndex`.
     pub modified: u64,
@@ -37,7 +37,7 @@ pub enum Call {
     Swap {
         /// The value to write.
         value: u64,
-        /// The condition.
+        /// The condition that must hold for the swap to succeed.
         prev: Compare,
     },
     /// An unconditional delete.
@@ -86,7 +86,7 @@ pub struct Op {
     pub returned_at: u64,
     /// The requested operation.
     pub call: Call,
-    /// The response, or the one that the client would have received.
+    /// The operation's response or, if the response was lost, the result that the client would have received.
     pub response: CallResult,
 }
 
@@ -194,7 +194,8 @@ impl OpList {
 }
 
 struct Search {
-    /// Sorted by return time: the first one not yet linearized limits which operations can come next.
+    /// All operations, sorted by return time. The next one to be linearized must have been invoked by the
+    /// earliest remaining return time.
     ops: Vec<Op>,
     by_return: OpList,
     by_invocation: OpList,
@@ -292,8 +293,8 @@ impl Search {
         None
     }
 
-    /// Finds a candidate that is valid now and changes nothing. Any valid order stays valid with it moved
-    /// here, so no alternative needs to be tried.
+    /// Finds an operation that is valid in the current state and does not change it. Linearizing it right
+    /// away never rules out a valid order, so no alternative needs to be tried.
     fn find_read_only(&self, candidates: &[usize], state: State) -> Option<usize> {
         let changes_nothing = |at: &usize| {
             let op = self.ops[*at];

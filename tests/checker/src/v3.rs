@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Marks a key as the twin of the key without this bit. One transaction writes or deletes both.
+/// Bit that turns a numeric key into its paired key. One transaction always writes or deletes both keys of a pair.
 pub const PAIRED_KEY_BIT: u64 = 1 << 62;
 
 /// Marks a key as attached to the lease whose id is in the remaining bits. It is written once, and deleted
@@ -43,7 +43,7 @@ pub enum CallOutcome {
 pub struct RecordedCall {
     /// The target key.
     pub key: u64,
-    /// The operation.
+    /// The operation that the client requested.
     pub call: Call,
     /// When the request was sent.
     pub sent: u64,
@@ -73,8 +73,8 @@ pub struct Event {
 pub struct RecordedWatchResponse {
     /// When the response arrived.
     pub at: u64,
-    /// The first revision that the client still needed. It had received earlier ones, from any member, or had
-    /// not requested them.
+    /// The first revision that the watch client still expected. It had either received earlier revisions,
+    /// from any member, or not requested them.
     pub from: i64,
     /// The revision in the response header, after which the client would resume.
     pub through: i64,
@@ -85,7 +85,7 @@ pub struct RecordedWatchResponse {
 /// A recording of all client activity.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
-    /// The calls.
+    /// All recorded client calls, with their outcomes.
     pub calls: Vec<RecordedCall>,
     /// The responses of all watches. Together they cover every revision.
     pub watch_responses: Vec<RecordedWatchResponse>,

@@ -12,7 +12,8 @@ use berth_harness::run;
 
 use super::{BUILD_TIMEOUT, scratch_file};
 
-/// Placeholder for a reason that a developer must fill in.
+/// Placeholder recorded when a builder's result differs from the others. A developer must replace it with the
+/// reason for the difference.
 pub(super) const MISSING_REASON_PLACEHOLDER: &str = "not explained";
 
 /// Errors that need no Dockerfile line number, because the Dockerfile is missing or the problem is outside it.
@@ -42,7 +43,7 @@ pub(super) struct Case {
     comments: String,
     pub(super) title: String,
     flags: String,
-    /// Sections as (header, content) pairs.
+    /// The test case's `--- NAME` sections (build context files and setup scripts), as (header, content) pairs.
     parts: Vec<(String, String)>,
     dockerd: String,
     berth: Option<(String, String)>,
@@ -222,7 +223,7 @@ impl Case {
         *slot = Some((why, result));
     }
 
-    /// Drops builder-specific results that no longer differ.
+    /// Removes the recorded Berth result if it equals dockerd's, and the recorded BuildKit result if it equals Berth's.
     pub(super) fn remove_redundant_results(&mut self) {
         let dockerd = self.dockerd.clone();
         self.berth = self.berth.take().filter(|(_, result)| *result != dockerd);

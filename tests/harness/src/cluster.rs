@@ -20,7 +20,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a stats or health request to a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// If this environment variable holds the path of an older berth binary, every second member start uses it.
+/// If this environment variable holds the path of an older berth binary, members start alternately with that
+/// binary and the current one, to test mixed versions.
 const OLDER_BINARY_ENV: &str = "BERTH_TEST_OLDER";
 
 /// A member of the test cluster.
@@ -214,7 +215,7 @@ impl Cluster {
         self.prepare_member_at(scratch, (None, address(), address()))
     }
 
-    /// Like `prepare`, with a custom (network namespace, client address, peer address).
+    /// Like `prepare_member`, with a custom (network namespace, client address, peer address).
     #[must_use]
     pub fn prepare_member_at(
         &mut self,

@@ -120,7 +120,7 @@ impl Disk {
         }
         let mut file = File::options().append(true).create(true).open(&path).unwrap();
         while file.write_all(&[0; 512]).is_ok() {}
-        // Sync so that delayed writes have also failed by now.
+        // Sync the filler file, so that any writes still in the page cache reach the full disk or fail now.
         drop(file.sync_all());
         path
     }
@@ -163,7 +163,8 @@ impl Disk {
     pub fn power_off(&mut self) {
         let from = self.current_image();
         self.power_cuts += 1;
-        // Data that is only in the file system's cache is not in the image file.
+        // Copying the image file simulates the power loss: the copy lacks data that is only in the mounted
+        // file system's cache.
         run_ok(
             "cp",
             &["--sparse=always", path_str(&from), path_str(&self.numbered_image())],

@@ -30,7 +30,8 @@ impl DockerCli {
             .arg(&self.host)
             .args(arguments)
             .env("DOCKER_CONFIG", &self.config)
-            // Otherwise a short command spends a seventh of its time on Go's garbage collector and idle threads.
+            // Tune the Go runtime: by default, a short docker command spends a seventh of its time on garbage
+            // collection and idle threads.
             .envs([("GOGC", "400"), ("GOMAXPROCS", "1")])
             .env_remove("DOCKER_HOST")
             .env_remove("DOCKER_CONTEXT")
@@ -133,7 +134,8 @@ fn version_output(program: &Path) -> String {
         String::new()
     };
     if let Some(file) = cache {
-        // Cache the text as a symlink, which is created atomically. Ignore the error if another test got there first.
+        // Cache the version output as the target of a symlink, because a symlink is created atomically.
+        // Ignore the error if another test created it first.
         drop(std::os::unix::fs::symlink(&version_text, file));
     }
     version_text

@@ -91,7 +91,8 @@ impl Dockerd {
             .arg(format!("--pidfile={}", dir.join("pid").display()))
             .arg(format!("--host=unix://{}", socket.display()))
             .arg(format!("--cgroup-parent=/{cgroup}"))
-            // The first address of the same subnet that Berth's engine gets in a test.
+            // Give dockerd's bridge the first address of the test's subnet, the same subnet that Berth's
+            // engine would use.
             .arg(format!("--bip={}", scratch.subnet().replace(".0/", ".1/")))
             .arg("--log-level=error");
         let mut process = Process::start(&mut command, &dir.join("log"));

@@ -194,7 +194,7 @@ impl Lan {
     /// Removes packet loss and egress throttling from a host's link.
     pub fn restore_link(&self, host: u8) {
         let namespace = self.host(host);
-        // Ignore failures: only one of the two faults may have been injected.
+        // Ignore failures of the cleanup commands: the link may have had only throttling or only packet loss.
         for line in [
             format!("tc -n {namespace} qdisc del dev eth0 root"),
             format!("ip netns exec {namespace} iptables -F OUTPUT"),

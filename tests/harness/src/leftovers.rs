@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// The host resources that match any of a test's names.
+/// The leaked host resources (interfaces, mounts, cgroups and so on) that mention one of the names unique to a test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leftovers(pub BTreeSet<String>);
 

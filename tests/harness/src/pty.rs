@@ -46,7 +46,7 @@ impl PtyClient {
             ws_ypixel: 0,
         };
         let pair = openpty(Some(&size), None).unwrap();
-        // It must be the controlling terminal, so that the client gets SIGWINCH on resize.
+        // The pty must be the client's controlling terminal, so that the client gets SIGWINCH on resize.
         let mut command = Command::new("setsid");
         command
             .args(["--ctty", "--wait"])

@@ -10,16 +10,16 @@ use crate::process::run;
 
 static PACKAGE_ROOT: OnceLock<PathBuf> = OnceLock::new();
 
-/// Bind-mounts the package root's `/usr` over the host's, so that the program finds its libraries. In a
-/// private network namespace it also mounts a fresh `/sys`, where dockerd waits for its bridges' files;
-/// elsewhere the kernel rejects that mount.
+/// Shell script that bind-mounts the unpacked packages' `/usr` over the host's, so that a reference program
+/// such as dockerd finds its libraries. In a private network namespace it also mounts a fresh `/sys`, because
+/// dockerd waits for its bridges to appear there; outside one, the kernel rejects that mount.
 const MOUNT_SCRIPT: &str = "mount --rbind /sys/fs/cgroup \"$0\" \
                       && { mount -t sysfs sysfs /sys 2>/dev/null && mount --move \"$0\" /sys/fs/cgroup || umount -l \"$0\"; }
                       mount --bind \"$0\" /usr && exec \"$@\"";
 
 /// Takes reference programs from a directory into which `tests/clients/debian13.sh --whole` has unpacked packages.
 pub fn set_reference_root(dir: PathBuf) {
-    // The first call wins.
+    // If the package directory is already set, keep the first value.
     let _ = PACKAGE_ROOT.set(dir);
 }
 
@@ -38,8 +38,8 @@ pub fn reference_command(program: impl AsRef<Path>) -> Command {
     command
 }
 
-/// The path of a reference client binary. It runs unwrapped on the host's libraries, so that its startup time
-/// is realistic.
+/// The path of a reference client binary, such as the Docker CLI. It runs on the host's libraries, without
+/// the mount namespace wrapper, so that its startup time is realistic.
 #[must_use]
 pub fn reference_client_path(path: &str) -> PathBuf {
     let path = Path::new(path);

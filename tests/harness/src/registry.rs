@@ -294,8 +294,8 @@ fn handle_connection(
     forward(socket, reader, &request, &path, registry, limit.map(|(bytes, _)| bytes))
 }
 
-/// Forwards the POST that starts an upload and rewrites its `Location`, so that the upload continues at the
-/// other address.
+/// Forwards the POST that starts a blob upload and rewrites the response's `Location`, so that the upload
+/// continues at another address of this host.
 fn redirect_upload(
     mut socket: TcpStream,
     reader: BufReader<TcpStream>,

@@ -80,8 +80,8 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     report.finish(&leftovers, started.elapsed())
 }
 
-/// Copies a binary with a single write. The linker writes through `mmap`, which leaves it in the page cache
-/// as individual pages; the copy starts 25% faster.
+/// Copies a binary with a single write, which makes the copy start 25% faster. The linker writes through
+/// `mmap`, which leaves the original in the page cache as individual pages.
 fn copy_for_fast_startup(binary: &Path, to: &Path) -> std::io::Result<()> {
     let copy = to.with_extension("new");
     fs::write(&copy, fs::read(binary)?)?;
@@ -89,8 +89,8 @@ fn copy_for_fast_startup(binary: &Path, to: &Path) -> std::io::Result<()> {
     fs::rename(copy, to)
 }
 
-/// Returns `PATH` with a faster-starting copy of the docker CLI (see `rewrite`) in front; a run starts it
-/// thousands of times.
+/// Returns `PATH` with a faster-starting copy of the docker CLI (see `copy_for_fast_startup`) in front. A
+/// test run starts the CLI thousands of times.
 fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
     let docker = dirs.iter().map(|dir| dir.join("docker")).find(|path| path.exists());

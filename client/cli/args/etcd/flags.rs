@@ -16,17 +16,17 @@ use crate::args::{ProxyArgs, StoreFlags};
 /// How an etcd flag is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FlagKind {
-    /// Takes a value.
+    /// A supported flag that takes a string value.
     Text,
     /// A boolean flag: no value, or `=true` and the like.
     Bool,
-    /// Accepts only the listed values; the string gives the reason.
+    /// A flag that accepts only the listed values; the string explains why others are rejected.
     OneOf(&'static [&'static str], &'static str),
-    /// Rejected unless the value is empty; the string gives the reason.
+    /// A flag that is rejected unless its value is empty; the string explains why it is unsupported.
     Unsupported(&'static str),
     /// A boolean flag that is always on; `false` is ignored with the given reason.
     AlwaysOn(&'static str),
-    /// Takes a value and ignores it; the string gives the reason.
+    /// A flag whose value is accepted but ignored; the string explains why.
     Ignored(&'static str),
     /// A boolean flag that is ignored.
     IgnoredBool(&'static str),
@@ -80,7 +80,7 @@ const ETCD_DEFAULTS: [(&str, &str); 4] = [
     ("discovery-fallback", "proxy"),
 ];
 
-/// Prefix of the gateway-only flags.
+/// Prefix of the flags that apply only in proxy mode.
 const GATEWAY_FLAG_PREFIX: &str = "proxy-";
 
 /// A flag's name, kind and help text; the help is empty for flags with no effect.

@@ -34,7 +34,7 @@ impl Urls {
     pub(crate) fn for_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let names = CLIENT_NAMES;
         let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
-        // A member that may fall back to gateway mode does not need advertised client URLs.
+        // A member that may fall back to proxy mode does not need advertised client URLs.
         let may_be_gateway = given("discovery") && flags.discovery_fallback == "proxy";
         if given(names.listen) && !given(names.advertise) && !given(names.addr) && !may_be_gateway {
             return Err(config_error(
@@ -44,7 +44,7 @@ impl Urls {
         Urls::for_gateway(parsed, flags)
     }
 
-    /// The client URLs of a gateway, which does not advertise them.
+    /// The client URLs in proxy mode, where `--advertise-client-urls` is not required.
     pub(crate) fn for_gateway(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
         let is_secure = flags.tls.cert_file.is_some() || flags.tls.auto_tls;
         Urls::read(parsed, &CLIENT_NAMES, DEFAULT_CLIENT_URLS, is_secure)

@@ -30,7 +30,7 @@ pub(super) enum SessionTarget<'a> {
 /// How a session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SessionEnd {
-    /// All output was read.
+    /// The attached process closed its output, and all of it was read.
     OutputClosed,
     /// The user detached; the process keeps running.
     Detached,
@@ -148,7 +148,7 @@ async fn forward_stdin(
         Ok(false)
     };
     if !matches!(copied, Ok(false)) {
-        // The receiver is gone if the session has already ended.
+        // Ignore send errors: the session may already have ended.
         let _ = detach_tx.send(copied.map(drop));
         return;
     }

@@ -12,7 +12,7 @@ enum Suggestion {
 }
 
 const COMMANDS: [(&str, Suggestion); 69] = [
-    // etcdctl
+    // Commands of etcdctl v3.
     ("put", Instead("set KEY VALUE")),
     ("del", Instead("rm KEY")),
     ("txn", Instead("set KEY NEW --swap-with-value OLD")),
@@ -28,7 +28,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ),
     ("compact", Unsupported("the store compacts its history automatically")),
     ("defrag", Unsupported("the store reclaims space automatically")),
-    // consul
+    // Commands of consul.
     ("kv", Instead("get KEY")),
     ("agent", Instead("dev")),
     ("members", Instead("member list")),
@@ -38,7 +38,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("services", Instead("register --name NAME --addr IP:PORT")),
     ("acl", Instead("role list")),
     ("tls", Instead("cert ca")),
-    // docker
+    // Commands of docker.
     ("builder", Instead("build FOLDER")),
     ("buildx", Instead("build FOLDER")),
     ("bake", Instead("compose build")),
@@ -63,7 +63,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
         "secret",
         Unsupported("use a file: run --volume, or secrets of a compose file"),
     ),
-    // redis-cli
+    // Commands of redis-cli.
     ("keys", Instead("ls --recursive /")),
     ("scan", Instead("ls --recursive /")),
     ("exists", Instead("get KEY")),
@@ -83,7 +83,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
     ("flushall", Instead("rm --recursive KEY")),
     ("flushdb", Instead("rm --recursive KEY")),
     ("ping", Instead("cluster-health")),
-    // Generic command names.
+    // Common verbs that users may guess, not specific to any tool.
     ("add", Instead("set KEY VALUE")),
     ("delete", Instead("rm KEY")),
     ("remove", Instead("rm KEY")),

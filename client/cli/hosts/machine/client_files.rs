@@ -15,7 +15,7 @@ use super::show::url;
 use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
-/// The TLS files, in the order that the machine prints them. If the last one exists, all do.
+/// The client TLS files, in the order that they are fetched and written, so if `key.pem` exists, all do.
 const TLS_FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 
 const DOCKER_ENV_VARS: [&str; 4] = [
@@ -32,7 +32,7 @@ pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
     Ok(home.join(".berth/machines").join(format!("{}-{id}", machine.name)))
 }
 
-/// Gets a new certificate from the machine.
+/// Fetches a new Docker client certificate from the machine and returns its directory.
 pub(super) fn fetch_certificates(machine: &Machine) -> anyhow::Result<PathBuf> {
     let printed = Shell::for_machine(machine)?.run_service_action(&["credentials"])?;
     let parts = printed

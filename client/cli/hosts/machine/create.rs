@@ -203,7 +203,7 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     Ok(manager == "systemd")
 }
 
-/// The settings file of a machine.
+/// Generates the TOML config file for the machine's berth daemon.
 fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {

@@ -79,7 +79,7 @@ pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Pa
         .with_context(|| format!("{} is not valid UTF-8", directory.display()))?
         .to_owned();
     let mut builder = fs::DirBuilder::new();
-    // Fail if the directory exists, because removing the machine deletes it.
+    // Never reuse an existing directory: removing the machine would later delete its contents.
     let created = fs::create_dir_all(parent).and_then(|()| builder.mode(0o700).create(&directory));
     created.with_context(|| format!("cannot create {text}"))?;
     Ok(Machine {
@@ -96,7 +96,7 @@ pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Pa
     })
 }
 
-/// Settings that avoid conflicts with this host, whose file system and cgroups the machine shares.
+/// A separate data directory and cgroup parent for a local machine, which shares this host's file system and cgroups.
 pub(super) fn isolation_settings(machine: &Machine) -> [(&'static str, String); 2] {
     let directory = directory(machine);
     // The directory hash distinguishes same-named machines of two clusters on one host.

@@ -49,7 +49,8 @@ fn ssh_options(access: &SshAccess) -> Vec<String> {
         .flat_map(|option| ["-o", option])
         .map(str::to_owned)
         .collect();
-    // The machine record is cluster-wide, but these files are local to its creator; elsewhere ssh uses its defaults.
+    // The ssh config and key files exist only on the host that created the machine. On other hosts, omit them
+    // so that ssh uses its defaults.
     for (flag, file) in [("-F", &access.config), ("-i", &access.key)] {
         if std::path::Path::new(file).exists() {
             argv.extend([flag.to_owned(), file.clone()]);

@@ -1,4 +1,5 @@
-//! Election on a store without the leader module: the candidate that creates the key is the leader.
+//! Leader election on a store without the `/mod/v2/leader` API: the candidate that creates the election key
+//! is the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +21,7 @@ pub(super) struct KeyCandidate<'a> {
     client: &'a EtcdClient,
     key: &'a str,
     name: &'a str,
-    /// TTL in seconds.
+    /// TTL of the election key, in seconds.
     ttl: u64,
     /// This candidate created the election key, which may still exist.
     has_led: Arc<AtomicBool>,

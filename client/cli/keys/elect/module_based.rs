@@ -21,7 +21,7 @@ pub(super) struct LeaderApiCandidate<'a> {
     /// URL path of the election in the leader module.
     pub(super) path: String,
     pub(super) name: &'a str,
-    /// TTL in seconds.
+    /// TTL of the candidate's queue entry, in seconds.
     pub(super) ttl: u64,
 }
 

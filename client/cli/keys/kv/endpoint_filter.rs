@@ -17,10 +17,12 @@ pub(super) struct EndpointFilter<'a> {
 }
 
 impl EndpointFilter<'_> {
-    /// Returns whether each endpoint matches. Reads instance documents from the store only when needed.
+    /// Returns, for each endpoint, whether it passes the filter. Reads the instances' JSON metadata from the
+    /// store only when needed.
     pub(super) async fn matches(&self, mut endpoints: Vec<ServiceEndpoint>) -> Result<Vec<bool>, SdkError> {
         let mut instances = Vec::new();
-        // A lookup by container name finds only endpoint keys, so fall back to the instance documents of all services.
+        // Instance metadata is stored under the service name. If the user gave a container name, none is
+        // found there, so search the metadata of all services.
         let own = format!("{}/{INSTANCES_DIR}/{}", self.directory, self.service);
         for documents in [own, format!("{}/{INSTANCES_DIR}", self.directory)] {
             if !self.needs_instance_documents(&endpoints, &instances) {
@@ -47,7 +49,7 @@ impl EndpointFilter<'_> {
     }
 }
 
-/// Reads the instance documents at and below a key.
+/// Reads the service instances' JSON metadata at and below a key.
 async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, SdkError> {
     fn collect(node: &Node, documents: &mut Vec<Instance>) {
         documents.extend(node.value.as_deref().map(Instance::new));
@@ -60,7 +62,7 @@ async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, 
     let mut documents = Vec::new();
     match store.get(key, options).await {
         Ok(response) => collect(&response.event.node, &mut documents),
-        // The key does not exist, or this user may not read it.
+        // Treat a missing key or a permission error as having no instance metadata.
         Err(error) if error.is_store_refusal() => {}
         Err(error) => return Err(error),
     }

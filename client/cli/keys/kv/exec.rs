@@ -13,7 +13,7 @@ use berth_discovery::announce::{key_segment_error, services_directory};
 use berth_discovery::endpoints::{EndpointOwners, endpoints_by_service};
 use berth_discovery::follow::{Debounce, Follower, KeyValueMap};
 
-/// Debounce, because replacing an instance produces two changes.
+/// Debounce for service changes, so that replacing an instance (a removal and an addition) runs the command only once.
 const DEBOUNCE: Debounce = Debounce {
     quiet: Duration::from_millis(50),
     max_delay: Duration::from_secs(1),
@@ -64,8 +64,8 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
                 let received = received?;
                 if let Some(running) = running {
                     running.forward_signal(received);
-                    // Wait for the command, so that it cannot overlap with that of a restarted `exec-watch`.
-                    // A second signal skips the wait.
+                    // Wait for the running command before exiting, so that a restarted `exec-watch` cannot
+                    // run a second copy alongside it. A second signal exits immediately.
                     tokio::select! {
                         ended = running.exited() => drop(ended),
                         _ = signals.next() => {}

@@ -24,15 +24,16 @@ const NO_DEBOUNCE: Debounce = Debounce {
     max_delay: Duration::ZERO,
 };
 
-/// One port of a running container. Primary keys sort before keys with a container ID suffix.
+/// One registered port of a running container. The main key (`PORT-PROTOCOL`) sorts before those of further
+/// instances (`PORT-PROTOCOL.ID`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct LookupEndpoint {
     /// The port inside the container.
     port: u16,
     protocol: String,
-    /// The short container ID from the key's suffix; `None` for the primary key.
+    /// The short container ID from a `PORT-PROTOCOL.ID` key; `None` if the key has no ID suffix.
     container: Option<String>,
-    /// `ip:port`
+    /// The endpoint's address, as `ip:port`.
     address: String,
 }
 

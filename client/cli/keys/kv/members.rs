@@ -251,8 +251,8 @@ async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'s
     }
 }
 
-/// Probes a member's peer URLs by waiting for it to close an empty connection. Connecting is not enough: the
-/// kernel also accepts for a frozen process.
+/// Checks that a member is alive by connecting to its peer URLs, sending nothing, and waiting for it to close
+/// the connection. Connecting alone proves nothing: the kernel accepts connections even for a frozen process.
 async fn is_peer_port_responsive(member: &Member) -> bool {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

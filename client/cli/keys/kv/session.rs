@@ -19,7 +19,7 @@ const DEFAULT_PORT: u16 = 2379;
 /// Which CLI's conventions apply to messages, exit codes and endpoint selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CliStyle {
-    /// Berth's own conventions.
+    /// Berth's own error messages and exit codes.
     Berth,
     /// Byte-for-byte compatible with etcdctl.
     Etcdctl,
@@ -28,11 +28,11 @@ pub(crate) enum CliStyle {
 /// Output format for keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyFormat {
-    /// The value only.
+    /// Print only the key's value.
     Simple,
-    /// The value with its indexes and TTL.
+    /// Print the key's value, indexes and TTL.
     Extended,
-    /// A JSON document.
+    /// Print the response as JSON.
     Json,
     /// An unknown format name, which etcdctl reports only after sending the request.
     Unknown(String),
@@ -207,13 +207,13 @@ impl Session {
         self.key_format == KeyFormat::Simple
     }
 
-    /// Sends a request.
+    /// Sends a v2 keys request, subject to the command's total timeout.
     pub(crate) async fn send(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
         self.send_with_timeout(call, false).await
     }
 
-    /// Sends a request that etcd's client would not retry. Only the error format differs: Berth's client
-    /// retries based on the kind of failure.
+    /// Like `send`, but formats errors as etcdctl does for requests that it never retries. Retry behaviour is
+    /// the same as for `send`.
     pub(crate) async fn send_once(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
         self.send_with_timeout(call, true).await
     }

@@ -108,7 +108,7 @@ async fn add(session: &Session, user_arg: &str) -> Outcome {
     };
     match client.user(lookup_name).await {
         Ok(_) => return Err(Failure::usage(format!("User {name} already exists"))),
-        // The next request will report any other error.
+        // Ignore a failed user lookup: a real problem will also fail the request that creates the user.
         Err(MembersError::Refused { .. } | MembersError::Unanswered(_)) => {}
     }
     let password = match given {

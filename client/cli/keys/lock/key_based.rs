@@ -17,11 +17,11 @@ use berth_discovery::follow::StoreBackoff;
 /// A lock waiter, queued with an in-order key.
 pub(super) struct KeyQueue<'a> {
     client: &'a EtcdClient,
-    /// The directory of the queue.
+    /// The store directory that holds the lock's wait queue.
     directory: &'a str,
     /// The value of our queue entry; unique to this process.
     name: String,
-    /// TTL in seconds.
+    /// TTL of our entry in the lock's wait queue, in seconds.
     ttl: u64,
     /// The key of our queue entry.
     entry_key: RefCell<Option<String>>,

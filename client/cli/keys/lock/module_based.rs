@@ -13,7 +13,7 @@ pub(super) struct LockApiQueue<'a> {
     /// URL path of the lock in the lock module.
     pub(super) path: String,
     pub(super) name: String,
-    /// TTL in seconds.
+    /// TTL of our entry in the lock's wait queue, in seconds.
     pub(super) ttl: u64,
 }
 

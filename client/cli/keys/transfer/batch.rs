@@ -6,7 +6,7 @@ use berth_wire::transaction::{SetWrite, Transaction, Write};
 use super::{ExportLine, LineResult, write_key};
 use crate::keys::kv::Session;
 
-/// The store's limit on writes per transaction. The next line starts a new batch.
+/// Maximum keys per batch, equal to the store's limit on writes per transaction.
 const MAX_BATCH_KEYS: usize = 100;
 
 /// Size of keys and values at which a batch is flushed, because applying it blocks other clients.

@@ -25,8 +25,8 @@ use source::SourceEtcd;
 /// `\0`: the smallest key, and as `range_end`, no upper limit.
 const ALL_KEYS: &[u8] = b"\0";
 
-/// Initial and maximum page size in keys. etcd counts the rest of the range for every page, so the size
-/// doubles while pages are smaller than [`PAGE_BYTES`].
+/// Initial and maximum number of keys per range request. Each request makes etcd count all remaining keys, so
+/// fewer pages are cheaper: the limit doubles while responses are smaller than [`PAGE_BYTES`].
 const PAGE_KEYS: std::ops::RangeInclusive<i64> = 64..=16_384;
 const PAGE_BYTES: usize = 4 << 20;
 
@@ -210,7 +210,7 @@ impl Mirror {
         let expired = self.leases.copy(lease_ids).await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (key, kv) in changes {
-            // etcd has already deleted keys whose lease expired.
+            // Treat a key whose lease has expired as deleted, since the source etcd has already removed it.
             let kv = kv.filter(|kv| !expired.contains(&kv.lease));
             let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
             if batch.len() == MAX_TXN_OPS || bytes + size > MAX_TXN_BYTES {

@@ -13,7 +13,7 @@ use berth_discovery::follow::{Change, KeyValueMap};
 /// A service instance that has disappeared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(super) struct LostInstance {
-    /// The services it belonged to, each with its number of remaining instances.
+    /// The services that the lost instance belonged to, each with its number of remaining instances.
     pub(super) services: BTreeMap<String, usize>,
     /// The instance's name, ID and host, if known.
     pub(super) name: String,
@@ -66,7 +66,8 @@ impl LostInstanceTracker {
                 let left = count_same_port(now, endpoint);
                 let has_moved = match instance {
                     Some(known) => later.iter().any(|found| found.id == known.id && found.state == HEALTHY),
-                    // A restarted instance usually has a new address, so compare the counts.
+                    // Without an instance ID, treat the endpoint as restarted at a new address if the number
+                    // of endpoints on this port has not dropped.
                     None => left >= count_same_port(endpoints, endpoint),
                 };
                 if has_moved {
@@ -112,7 +113,7 @@ impl LostInstanceTracker {
         parse_instance_documents(&self.directory, files)
     }
 
-    /// The reason reported by the instance's host, from its current document or its latest change log entry.
+    /// Why an instance was deregistered, as its host recorded in the instance's metadata or latest change log entry.
     fn reported_reason(&self, files: &KeyValueMap, service: &str, id: &str, documents: &[Instance]) -> Option<String> {
         let now = documents.iter().find(|instance| instance.id == id);
         if let Some(now) = now.filter(|now| !now.state.is_empty()) {

@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use super::health::{self, Health};
 use crate::args::{ServiceAddress, ServiceFlags};
 
-/// Channel that publishes registrations to the announcer.
+/// Channel that sends the current registrations to the task that writes them to the store.
 pub(super) type RegistrationsSender = watch::Sender<Registrations>;
 
 /// The services to register.
 #[derive(Debug)]
 pub(super) struct LocalRegistry {
-    /// Keyed by instance ID.
+    /// The registered service instances, keyed by instance ID.
     instances: BTreeMap<String, Instance>,
     sender: RegistrationsSender,
 }
@@ -27,7 +27,7 @@ struct Instance {
     flags: ServiceFlags,
     registration: Registration,
     health: watch::Receiver<Health>,
-    /// Dropping this cancels the health checks.
+    /// The instance's health check tasks, which are cancelled when it is dropped.
     _checks: JoinSet<()>,
 }
 
@@ -69,7 +69,7 @@ impl LocalRegistry {
                     }
                 });
             }
-            // The tasks spawned above catch any change after this point.
+            // Publish only after the health watchers are spawned, so that no health change is missed.
             self.publish();
             if changes.join_next().await.is_none() {
                 std::future::pending::<()>().await;

@@ -31,7 +31,7 @@ pub(super) struct StagedFile {
 
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        // Normally the file has already been renamed.
+        // Delete the temporary file unless it has already been renamed over the target.
         if self.owns_path() {
             drop(fs::remove_file(&self.path));
         }
@@ -73,7 +73,7 @@ impl StagedFile {
         temp_name.push(name);
         temp_name.push(".berth");
         let path = target.with_file_name(temp_name);
-        // Remove a leftover from a killed process.
+        // Remove any temporary file left by a killed process.
         drop(fs::remove_file(&path));
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path)?;

@@ -8,7 +8,8 @@ use gotmpl::{FuncMap, TemplateError, Value};
 
 use super::services::{ENDPOINT_FIELDS, SERVICE_FIELDS};
 
-/// Internal function that resolves a field chain such as `.A.B`. Its name is not a valid template identifier.
+/// Name of the internal template function that resolves a field chain such as `.A.B`. It contains spaces, so
+/// user templates cannot call it.
 pub(super) const FIELD_FUNCTION: &str = "field of a value";
 
 /// Internal function that checks each value before it is output. Its first argument is the action's source text.
@@ -43,7 +44,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
                 .find(|record| has_exact_fields(fields, record))
             {
                 Some(record) => Err(format!("there is no .{name}, only .{}", record.join(", ."))),
-                // Fields of parsed JSON are optional.
+                // A missing field in parsed JSON yields nil instead of an error.
                 None => Ok(Value::Nil),
             },
         },

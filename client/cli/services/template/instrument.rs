@@ -10,7 +10,8 @@ use gotmpl::parse::{
 use super::fields::{FIELD_FUNCTION, OUTPUT_FUNCTION};
 use super::migration_hints::replacement_hint;
 
-/// Internal function that records the current line. Its name is not a valid template identifier.
+/// Name of the internal template function that records the line being executed. It contains spaces, so user
+/// templates cannot call it.
 pub(super) const LINE_MARKER_FUNCTION: &str = "line of a template";
 
 /// Functions that receive a piped value as their first argument, as in consul-template. Go would pass it last.
@@ -31,9 +32,9 @@ pub(super) struct Instrumenter<'a> {
     templates: BTreeSet<SmolStr>,
     /// Variables in scope, including the `$` prefix.
     variables: Vec<SmolStr>,
-    /// Whether `.` has a value here.
+    /// Whether the Go template's `.` (current value) is set at the node being visited.
     has_dot: bool,
-    /// Whether `$` has a value here.
+    /// Whether the Go template's `$` (root value) is set at the node being visited.
     has_root: bool,
     /// The first error, with its line number.
     first_error: Option<(usize, String)>,
@@ -164,7 +165,8 @@ impl<'a> Instrumenter<'a> {
             Expr::Pipe(_, pipe) => self.visit_pipeline(pipe),
             Expr::Chain(pos, inner, fields) => {
                 self.visit_expression(inner);
-                // Do not rewrite a field chain on a function name, which may be followed by arguments.
+                // Leave `function.Field` as it is: it may be followed by arguments, so it cannot be rewritten
+                // as a field lookup call.
                 if !matches!(**inner, Expr::Identifier(..)) {
                     *expression = field_lookup_call(*pos, (**inner).clone(), fields);
                 }

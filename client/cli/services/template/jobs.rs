@@ -16,7 +16,7 @@ use crate::config_file;
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub(super) file: PathBuf,
-    /// `None` prints to stdout.
+    /// The output file; `None` prints the rendered template to stdout.
     pub(super) target: Option<PathBuf>,
     pub(super) scope: Scope,
     pub(super) ownership: Ownership,

@@ -11,9 +11,9 @@ pub(super) type KeyValuePairs = Vec<(String, String)>;
 /// A prefix implicitly prepended to a template's keys, and the subtrees visible under it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// Has a leading but no trailing slash; empty for the whole store.
+    /// Prefix prepended to the template's keys, with a leading but no trailing slash; empty for the whole store.
     prefix: String,
-    /// The visible subtrees; empty means all.
+    /// The key subtrees that the template may read; empty means all.
     keys: Vec<String>,
 }
 

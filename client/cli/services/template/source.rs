@@ -22,7 +22,7 @@ const BUILT_IN_FUNCTIONS: [&str; 19] = [
 pub(super) struct ParsedTemplate {
     template: Template,
     file: String,
-    /// The line currently executing.
+    /// The template line being executed, for runtime error messages.
     line: Arc<AtomicUsize>,
 }
 

@@ -113,7 +113,7 @@ fn add_string_functions(functions: &mut FuncMap) {
     });
     register(functions, "contains", |args| {
         let (whole, part) = (args.value(0)?, args.value(1)?);
-        // Also accept lists, such as service tags, and consul-template's argument order.
+        // `contains` also accepts a list, such as service tags, as either argument, for consul-template compatibility.
         Ok(Value::Bool(match (whole, part) {
             (Value::List(list), one) | (one, Value::List(list)) => list_contains(list, one),
             _ => whole.to_string().contains(&part.to_string()),

@@ -11,7 +11,7 @@ use super::explain::MIN_ID_PREFIX_LEN;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
 
-/// Timeout for engine requests. After it, only the store's information is reported.
+/// Timeout for engine requests. If it expires, `berth why` reports only the store's information.
 pub(super) const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A container's status according to its engine.
@@ -30,12 +30,13 @@ pub(super) enum ContainerLookup {
     /// No engine runs here, or no host has such a container.
     #[default]
     Missing,
-    /// A host that may have it did not respond in time.
+    /// A host that may have the container did not respond in time.
     Incomplete,
     Found(ContainerDiagnosis),
 }
 
-/// Looks up a container. The local engine takes precedence, unless the cluster has placed a container with this name.
+/// Looks up a container by name. Prefers the local engine's container, unless the cluster scheduler has
+/// placed one with this name.
 pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: bool) -> ContainerLookup {
     let (Ok(own), false) = (containers::client(global), name.is_empty() || name.contains('/')) else {
         return ContainerLookup::Missing;

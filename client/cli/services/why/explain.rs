@@ -26,11 +26,11 @@ pub(super) struct DiscoveryEvidence {
     pub(super) instances: Vec<InstanceDocument>,
     /// Reachability of instance addresses from this host, keyed by ID and address. Reachable ones may be omitted.
     pub(super) reachability: BTreeMap<(String, String), Reachability>,
-    /// All keys and values of the named service and of the instances' services.
+    /// The store keys and values of the queried service, and of any service that a matching instance belongs to.
     pub(super) keys: BTreeMap<String, String>,
     /// Recent state changes, newest first.
     pub(super) changes: Vec<Change>,
-    /// The container of that name.
+    /// The result of looking up the queried name as a container.
     pub(super) container: ContainerLookup,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
@@ -51,8 +51,8 @@ pub(super) struct Explanation {
 /// Why one instance is or is not discoverable.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct InstanceDiagnosis {
-    /// The container name, or a key without an instance document. Empty if the verdict is about the queried
-    /// name itself.
+    /// The container name, or the store key of a registration that has no instance metadata. Empty if this
+    /// entry is about the queried name itself.
     name: String,
     id: String,
     host: String,
@@ -66,7 +66,8 @@ struct InstanceDiagnosis {
     reason: String,
 }
 
-/// Whether a name refers to an instance: its service, container name, ID prefix, or a name it could not register under.
+/// Whether `name` is the instance's service name, container name or ID prefix, or a service name that it
+/// failed to register under.
 pub(super) fn matches_name(instance: &InstanceDocument, name: &str) -> bool {
     let by_id = name.len() >= MIN_ID_PREFIX_LEN && instance.id.starts_with(name);
     instance.service == name
@@ -155,7 +156,8 @@ fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) 
     verdict
 }
 
-/// Verdicts for service keys without an instance document: written by older engines, other programs or by hand.
+/// Explains the service's keys that have no instance metadata, such as those written by older engines, other
+/// programs or by hand.
 fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceDiagnosis> {
     let directory = format!("{}/{}/", evidence.prefix, evidence.name);
     let instance_addresses: BTreeSet<&str> = evidence
@@ -185,7 +187,7 @@ fn diagnose_keys_without_metadata(evidence: &DiscoveryEvidence) -> Vec<InstanceD
         .collect()
 }
 
-/// The verdict for a container that exists but is not registered in the store.
+/// Explains why a container that exists is not registered in the store.
 fn diagnose_unregistered_container(evidence: &DiscoveryEvidence) -> Option<InstanceDiagnosis> {
     let ContainerLookup::Found(container) = &evidence.container else {
         return None;

@@ -95,7 +95,8 @@ impl Loader<'_> {
                 "",
             );
         }
-        // The extended file's services are not part of the project.
+        // Restore the set of legacy-format services: those of a file loaded only for `extends` are not part
+        // of the project.
         self.legacy_services = legacy_services;
         let services = top.remove("services").map(|node| node.value);
         let services = match services {

@@ -44,7 +44,7 @@ impl Loader<'_> {
             let text = match self.environment.read(file) {
                 Ok(text) => text,
                 Err(error) if !needed && error.kind() == io::ErrorKind::NotFound => continue,
-                // Some projects have a directory named `.env`.
+                // Skip an optional `.env` that is a directory, as it is in some projects.
                 Err(error) if !needed && error.kind() == io::ErrorKind::IsADirectory => continue,
                 Err(error) => {
                     let location = SourceLocation { file: name, line: 0 };

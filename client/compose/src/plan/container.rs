@@ -41,7 +41,7 @@ impl UpPlanner<'_> {
             .collect();
         let taken: BTreeSet<u32> = existing.iter().map(|container| replica_number(container)).collect();
         let free = (1..).filter(|number| !taken.contains(number)).take(scale - kept);
-        // Dependent services refer to the containers by these names.
+        // Collect the containers' final names, which dependent services use to refer to them.
         let mut names: Vec<String> = Vec::new();
         for container in existing {
             names.push(if old.contains(container.id.as_str()) {
@@ -58,7 +58,8 @@ impl UpPlanner<'_> {
         } else {
             self.dependency_steps(service)
         };
-        // Scaling up an existing service does not affect its dependents.
+        // Mark the service as recreated only if it is new or a container is replaced: merely scaling it up
+        // must not affect its dependents.
         if !old.is_empty() || (existing.is_empty() && !free.is_empty()) {
             self.recreated.insert(service.name.clone());
         }
@@ -87,7 +88,8 @@ impl UpPlanner<'_> {
 
     /// Whether this container joined the namespace of a container that an earlier `up` has since replaced.
     fn uses_replaced_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
-        // During a move, the cluster may list the two containers on different hosts or without a creation time.
+        // Compare creation times only if both are known and from the same host; that may not hold while the
+        // cluster is moving the containers to another host.
         let is_newer = |owner: &&ContainerSummary| {
             owner.labels.get(HOST_LABEL) == container.labels.get(HOST_LABEL)
                 && (1..owner.created).contains(&container.created)
@@ -97,14 +99,14 @@ impl UpPlanner<'_> {
         })
     }
 
-    /// Removes a replacement container left by an interrupted `up`. It may be missing files, and it shares
-    /// the old container's volumes.
+    /// Removes a replacement container left by an interrupted `up`. Its configs and secrets may not have been
+    /// copied in, and it shares the old container's volumes.
     fn remove_leftover_replacement(&mut self, container: &ContainerSummary) -> Option<usize> {
         let successor = self.existing.find_replacement(container)?;
         let call = Call::Remove {
             container: successor.id.clone(),
-            // The replacement's own anonymous volumes were never used. Inherited ones are mounted by name, so
-            // they are kept.
+            // If the replacement container never started, also remove its unused anonymous volumes. Those
+            // inherited from the old container are mounted by name, so they survive.
             volumes: successor.state == "created",
         };
         Some(
@@ -239,7 +241,7 @@ impl UpPlanner<'_> {
             .chain(volumes)
             .filter_map(|key| self.resource_steps.get(&key).copied())
             .collect();
-        // Containers that it shares namespaces, volumes or links with must be created first.
+        // Create this container only after those whose namespaces, volumes or links it uses.
         let namespaces = service.shares.namespaces.iter().flatten();
         let others = service
             .shares
@@ -280,7 +282,8 @@ impl UpPlanner<'_> {
     }
 }
 
-/// Whether the `up` that created a replacement container may have been interrupted before uploading its files.
+/// Whether a replacement container may lack its config and secret files, because `up` was interrupted after
+/// creating it.
 fn may_be_missing_uploads(service: &Service, container: &ContainerSummary) -> bool {
     !service.uploads.is_empty() && container.state == "created" && parse_temporary_name(container).is_some()
 }

@@ -14,9 +14,9 @@ pub(crate) const SHORT_ID_LEN: usize = 12;
 pub struct ExistingResources {
     /// The project's containers, running or not.
     pub containers: Vec<ContainerSummary>,
-    /// All networks.
+    /// All networks in the engine, not only the project's.
     pub networks: Vec<NetworkResource>,
-    /// All volumes.
+    /// All volumes in the engine, not only the project's.
     pub volumes: Vec<VolumeResource>,
     /// Image IDs, keyed by the image names that services use.
     pub images: BTreeMap<String, String>,
@@ -48,7 +48,8 @@ pub(crate) fn container_name_of(container: &ContainerSummary) -> &str {
 /// Parses a replacement container's temporary name into its predecessor's short ID and its final name.
 pub(crate) fn parse_temporary_name(container: &ContainerSummary) -> Option<(&str, &str)> {
     let is_id = |text: &str| text.len() == SHORT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    // docker-compose instead renames the old container, prefixing its own ID.
+    // Exclude a name prefixed with the container's own ID: that is how docker-compose renames the old
+    // container, so it is not a replacement.
     container_name_of(container)
         .split_once('_')
         .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
@@ -76,7 +77,8 @@ pub fn has_unknown_state(container: &ContainerSummary) -> bool {
 }
 
 impl ExistingResources {
-    /// Finds two cluster hosts with the same replica, which means that they run separate projects under the same name.
+    /// Finds two cluster hosts that both have a container with the same service and replica number, which
+    /// means that they run separate projects under one name.
     pub(crate) fn hosts_with_duplicate_replica(&self) -> Option<[&str; 2]> {
         let mut hosts = BTreeMap::new();
         self.containers
@@ -100,7 +102,8 @@ impl ExistingResources {
         self.containers.iter().any(|old| is_replacement_for(new, old))
     }
 
-    /// A service's containers sorted by replica number, excluding one-off and abandoned ones.
+    /// A service's containers sorted by replica number, excluding `compose run` containers and replacements
+    /// left by an interrupted `up`.
     pub(crate) fn service_containers(&self, service: &str) -> Vec<&ContainerSummary> {
         let own = |container: &&ContainerSummary| {
             service_name_of(container) == service && !is_one_off(container) && !self.is_leftover_replacement(container)

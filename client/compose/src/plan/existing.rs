@@ -13,11 +13,11 @@ use crate::project::Project;
 /// An action on existing containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerAction {
-    /// Start, dependencies first.
+    /// Start the containers, each after its dependencies.
     Start,
-    /// Stop, dependencies last.
+    /// Stop the containers, each before its dependencies.
     Stop,
-    /// Restart, dependencies first.
+    /// Restart the containers, each after its dependencies.
     Restart,
     /// Kill all containers concurrently.
     Kill,
@@ -279,7 +279,7 @@ impl Plan {
         };
         for image in images {
             let step = self.add(format!("Image {image}"), Call::RemoveImage(image), removed.to_vec());
-            // The image may still be used by other containers.
+            // Failing to remove the image is not fatal, since other containers may still use it.
             if let Some(step) = self.steps.get_mut(step) {
                 step.optional = true;
             }

@@ -15,10 +15,10 @@ use crate::service::{Condition, Service};
 /// Which containers `up` recreates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Recreate {
-    /// Containers whose service configuration or image has changed.
+    /// Recreate only containers whose service configuration or image has changed.
     #[default]
     Changed,
-    /// All containers of the named services.
+    /// Recreate all containers of the named services, even if unchanged.
     Always,
     /// Never recreate containers.
     Never,
@@ -63,7 +63,8 @@ pub(super) struct UpPlanner<'a> {
     pub(super) names: BTreeMap<String, Vec<String>>,
     /// Services whose containers are newly created or recreated.
     pub(super) recreated: BTreeSet<String>,
-    /// A container to recreate whose anonymous volumes cannot be listed, because its host does not respond.
+    /// Set to the name of a container that must be recreated but whose host does not respond, so that its
+    /// anonymous volumes cannot be carried over.
     pub(super) on_unresponsive_host: Option<String>,
     /// Indexes of the wait steps, by service and condition.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
@@ -109,7 +110,7 @@ impl Project {
     /// Plans only a service's networks and volumes, for `compose run`.
     ///
     /// # Errors
-    /// Same as [`Self::up`].
+    /// Fails in the same cases as [`Self::up`], such as a missing external network or volume.
     pub fn plan_networks_and_volumes(&self, existing: &ExistingResources, service: &str) -> Result<Plan> {
         let options = UpOptions::default();
         let mut planner = UpPlanner::new(self, existing, &options);

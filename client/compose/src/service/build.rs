@@ -17,7 +17,7 @@ pub struct Build {
     pub dockerfile: Option<String>,
     /// Inline Dockerfile content, used instead of a file.
     pub inline: Option<String>,
-    /// Values of `ARG`.
+    /// Build arguments, for the Dockerfile's `ARG` instructions.
     pub arguments: BTreeMap<String, String>,
     /// Labels of the image.
     pub labels: BTreeMap<String, String>,
@@ -53,9 +53,9 @@ pub struct BuildSecret {
 /// The source of a build secret.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub enum BuildSecretSource {
-    /// The absolute path of a file.
+    /// The secret is read from the file at this absolute path.
     File(String),
-    /// The value itself, from an environment variable or the Compose file.
+    /// The secret's literal value, from an environment variable or the Compose file.
     Here(String),
 }
 

@@ -127,7 +127,8 @@ impl SharedResources {
             if namespace.is_none() {
                 *mode = text;
             } else {
-                // Placeholder until the container's name is known. It keeps the service off the project networks.
+                // Set a placeholder namespace mode until the other container's name is known. A non-empty
+                // network mode also keeps the service from joining the project's networks.
                 "container".clone_into(mode);
             }
         }

@@ -161,7 +161,7 @@ fn long_port_to_short_syntax(fields: &Fields<'_>, item: Node, path: &str) -> Res
     let published = port.take_string("published")?.unwrap_or_default();
     let address = port.take_string("host_ip")?.unwrap_or_default();
     let protocol = port.take_string("protocol")?.unwrap_or_else(|| "tcp".to_owned());
-    // These keys make no difference on a single host.
+    // Ignore a port's `mode`, `name` and `app_protocol`, which have no effect on a single host.
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);
     }

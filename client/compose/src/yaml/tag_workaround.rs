@@ -6,7 +6,8 @@ use std::borrow::Cow;
 /// Characters that terminate a YAML tag.
 const TAG_TERMINATORS: [char; 5] = [',', '[', ']', '{', '}'];
 
-/// The end offsets of `!tag` tokens that are followed by `between` and a comma.
+/// Finds each YAML `!tag` that is followed by the string `between` and then a comma, and returns the offsets
+/// where those tags end.
 fn find_tags_before_commas(text: &str, between: &str) -> Vec<usize> {
     let tag_end = |start: usize| {
         let rest = &text[start..];

@@ -94,7 +94,8 @@ impl Case {
         let plan = plan.map_err(|error| error.to_string())?;
         let built = project.services.values().filter_map(|service| {
             let mut build = service.build.clone()?;
-            // Ignore the default name, which other Compose implementations print explicitly.
+            // Drop the default Dockerfile name, which other Compose implementations print explicitly, so that
+            // the outputs compare equal.
             build.dockerfile = build.dockerfile.filter(|name| name != "Dockerfile");
             Some(format!("build {} {}", service.image, json(&build)))
         });

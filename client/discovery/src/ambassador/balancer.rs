@@ -21,16 +21,16 @@ pub struct Target {
     pub service: String,
     /// Which of the service's ports to use.
     pub port: PortRule,
-    /// `tcp` or `udp`
+    /// Transport protocol of the service port: `tcp` or `udp`.
     pub protocol: &'static str,
 }
 
 /// Selects a service port by its container-side number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortRule {
-    /// Only this port.
+    /// Use exactly this container port of the service.
     Exactly(u16),
-    /// This port if the service has it, otherwise the lowest.
+    /// Use this container port if the service exposes it, otherwise the service's lowest port.
     Preferred(u16),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Balancer {
 #[derive(Debug, Default)]
 struct BalancerState {
     candidates: BTreeMap<BackendAddress, Candidate>,
-    /// Number of picks so far, used as a logical clock.
+    /// Number of times any instance has been selected; a logical clock for finding the least recently selected one.
     pick_count: u64,
 }
 
@@ -63,7 +63,8 @@ struct Candidate {
     last_picked: u64,
     /// When a connection attempt last failed.
     failed: Option<Instant>,
-    /// When the instance was first seen deregistered while others were available.
+    /// When this instance's connections started draining: the first time it was seen deregistered while
+    /// another instance was available.
     deregistered_at: Option<Instant>,
 }
 
@@ -139,7 +140,7 @@ impl Balancer {
         })
     }
 
-    /// The reason that a registered instance is unreachable from this host, if any is.
+    /// If any registered instance is unreachable from this host, returns the reason.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
         let home = self.services.local_containers();
         self.services.inspect(|services| {

@@ -88,8 +88,8 @@ impl<'a> BackendConnector<'a> {
         self.tried.insert(address.clone());
     }
 
-    /// Records that an instance closed without sending data. Others are tried; if all do so, it is taken as
-    /// normal for the service.
+    /// Records that an instance closed the connection without sending data, so that the next one is tried. If
+    /// all instances do this, it is treated as the service's normal behaviour.
     pub(super) fn record_hangup(&mut self, lease: &ConnectionGuard) {
         self.hung_up = true;
         self.tried.insert(lease.address().clone());

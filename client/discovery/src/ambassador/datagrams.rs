@@ -50,7 +50,8 @@ impl DatagramService for Route {
         None
     }
 
-    /// Ends the session, so that the client's next datagram goes to a registered instance.
+    /// Resolves when the instance is deregistered, which ends the UDP session so that the client's next
+    /// datagram goes to another instance.
     async fn backend_removed(&self, lease: &ConnectionGuard) {
         self.balancer.wait_until_deregistered(lease).await;
     }

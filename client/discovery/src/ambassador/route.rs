@@ -29,12 +29,13 @@ pub struct Route {
     pub(super) service: String,
     /// The listen address, for logs and metrics.
     pub(super) listen: String,
-    /// Whether the most recent client found no instance.
+    /// Whether the service is considered down, because no instance accepted the most recent client connection.
     is_down: AtomicBool,
 }
 
 impl Route {
-    /// A route to the instances that `services` has for `target`; `listen` names the port in logs and metrics.
+    /// Creates a route to the `target` service, whose instances are looked up in the `services` cache.
+    /// `listen` is the address shown in logs and metrics.
     #[must_use]
     pub fn new(
         services: SharedServices,

@@ -86,7 +86,8 @@ async fn wait_for_first_event(client: &TcpStream, service: &TcpStream, lease: &C
             Ok(_) => FirstEvent::Data,
             Err(error) => FirstEvent::Failed(error),
         },
-        // A client EOF must be relayed too, and an error will recur on the next read.
+        // Treat a client EOF or error like data and start relaying: EOF must be forwarded, and an error will
+        // recur on the next read.
         _ = client.peek(&mut from_client) => FirstEvent::Data,
         () = lease.drain_expired() => FirstEvent::Deregistered,
     }

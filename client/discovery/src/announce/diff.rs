@@ -134,7 +134,8 @@ impl<'a> WritePlanner<'a> {
         if let Some(first) = first {
             let previous_owner = known.ours.get(key).map(|ours| ours.container.as_str());
             let previous_owner = previous_owner.filter(|id| !id.is_empty() && !self.desired.contains(id));
-            // A promotion goes in the same batch as the removal of the previous owner's keys.
+            // When a secondary key is promoted to primary, do it in the same batch that removes the previous
+            // primary instance's keys.
             let batch = previous_owner
                 .filter(|_| has_secondary_key(first))
                 .unwrap_or(&first.container);

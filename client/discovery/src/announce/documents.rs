@@ -49,8 +49,8 @@ pub struct InstanceDocument {
     /// The URL of the engine's API, if it is exposed to other hosts.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub engine: String,
-    /// Identifies the network that holds the instance's bridge addresses. Empty if it has none, or if an
-    /// older engine wrote the document.
+    /// ID of the network namespace in which the instance's bridge addresses are valid. Empty if it has no
+    /// such addresses, or if an older engine wrote the document.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network: String,
     /// The image reference as given by the client.
@@ -82,7 +82,7 @@ pub struct PortDocument {
     /// The address is on its host's bridge and is valid only on that host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bridge: bool,
-    /// The bridge `ip:port`, if `address` is the published one.
+    /// The container's own `ip:port` on the bridge network; set only if `address` is a port published on the host.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub direct: String,
 }

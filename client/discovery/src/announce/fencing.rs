@@ -17,10 +17,11 @@ pub type Fences = BTreeMap<String, Option<Condition>>;
 pub struct Fencing {
     /// The key that records this host's registration lease, so that another host can revoke it.
     pub lease_pointer_key: String,
-    /// Receives the current fences.
+    /// Receives the current precondition for writing each movable container's keys.
     pub fences: watch::Receiver<Arc<Fences>>,
-    /// Publishes, after each sync, the short IDs of containers that may have keys (`None` before the first).
-    /// Another host starts a container only once it has no keys here.
+    /// After each sync, publishes the short IDs of the containers that this host may still have registered
+    /// (`None` before the first sync). A moved container starts on its new host only after this host has
+    /// deregistered it.
     pub registered: watch::Sender<Option<BTreeSet<String>>>,
 }
 

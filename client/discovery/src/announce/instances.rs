@@ -23,7 +23,7 @@ pub(super) struct Instance {
     pub(super) key: String,
     /// The key used while another instance holds the primary key.
     pub(super) secondary_key: String,
-    /// `ip:port`
+    /// The key's value: the instance's address as `ip:port`.
     pub(super) value: String,
     /// The short container ID.
     pub(super) container: String,
@@ -112,8 +112,8 @@ pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<Invali
         .collect()
 }
 
-/// Chooses the instance for a primary key. Prefers the container with that exact name, which readers expect;
-/// then the current holder; then one without a secondary key.
+/// Chooses which instance's address goes in a service's primary key. Prefers a container named like the
+/// service, as readers of the key expect; then the current holder; then an instance without a secondary key.
 pub(super) fn choose_primary<'a>(
     instances: &[&'a Instance],
     written: Option<&str>,

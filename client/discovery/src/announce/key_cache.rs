@@ -43,7 +43,7 @@ pub(super) struct DesiredKeyCache {
     keys: Vec<Arc<ContainerKeys>>,
     /// The number of containers whose keys must be rebuilt on every update.
     volatile: usize,
-    /// Index by key hash and the ID of a container that needs the key.
+    /// Finds the containers that need a given key. Indexed by (hash of the key, container ID).
     by_key: BTreeMap<(u64, Arc<str>), Arc<ContainerKeys>>,
     /// Keys of containers added or removed since the last clean sync; `None` if any key may have changed.
     changed: Option<HashSet<String>>,
@@ -152,7 +152,8 @@ pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<us
     (first..one.len() - last, first..other.len() - last)
 }
 
-/// A port without its own address uses the host's, which changes with the host's routes.
+/// Whether the container's keys must be rebuilt on every update: a port without its own address uses the
+/// host's address, which can change with the routing table.
 fn depends_on_host_address(container: &Registration) -> bool {
     container.endpoints.iter().any(|endpoint| endpoint.address.is_none())
 }

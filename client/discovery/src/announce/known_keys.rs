@@ -123,7 +123,8 @@ impl KnownKeys {
         let undo = WriteRollback(write.key.clone(), self.ours.get(&write.key).cloned());
         let written = write.to.as_ref().zip(write.container.as_ref());
         let Some((value, container)) = written else {
-            // A delete or handover: the key is still ours if the write was not applied.
+            // The write deletes the key or hands it to another host. Keep tracking the key, since it is still
+            // ours if the write was not applied.
             if let Some(ours) = self.ours.get_mut(&write.key) {
                 ours.unconfirmed = Some(UnconfirmedWrite::default());
             }
@@ -133,7 +134,7 @@ impl KnownKeys {
             value: value.clone(),
             index: 0,
             container: container.clone(),
-            // Assume not attached; attaching it to the lease again is harmless.
+            // Assume that the key is not attached to the lease; attaching it again is harmless.
             leased: false,
             unconfirmed: Some(UnconfirmedWrite {
                 before: write.from.clone(),

@@ -25,7 +25,7 @@ pub(super) struct HostSettings<'a> {
     pub(super) hostname: &'a str,
     /// The URL of the engine's API; empty if it is not exposed to other hosts.
     pub(super) engine: &'a str,
-    /// Identifies the network that holds the engine's bridges; empty without an engine.
+    /// ID of the network namespace that contains the engine's bridges; empty if this process runs no container engine.
     pub(super) network: &'a str,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct ReachablePort<'a> {
     pub(super) id: &'a str,
     pub(super) endpoint: &'a RegisteredPort,
     pub(super) settings: ServiceSettings<'a>,
-    /// `ip:port`
+    /// The address at which the port is reachable, as `ip:port`.
     pub(super) address: String,
 }
 
@@ -181,7 +181,7 @@ impl<'a> ReachablePort<'a> {
         Some(self.key(key, serde_json::to_string(&record).ok()?))
     }
 
-    /// `PREFIX/SERVICE/HOST:ID:PORT`, with a `:udp` suffix for UDP.
+    /// Builds the key in registrator's layout: `PREFIX/SERVICE/HOST:ID:PORT`, with a `:udp` suffix for UDP.
     fn registrator_layout_key(&self, host_settings: HostSettings<'_>) -> SingleWriterKey {
         let RegisteredPort { port, protocol, .. } = self.endpoint;
         let protocol = if protocol == "tcp" {

@@ -1,5 +1,5 @@
-//! A state file of the keys this engine has written, so that they are recognized after a restart. Processes
-//! without a successor keep no file.
+//! A state file of the keys this engine has written, so that it recognizes them after a restart. A process
+//! that will not be restarted keeps the list only in memory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,7 +25,7 @@ pub(super) struct Lease {
     host: String,
     /// A random token that distinguishes this lease holder from earlier and later ones.
     pub(super) value: String,
-    /// The token before the last rotation, whose write may not have been applied.
+    /// The previous lease token. The store may still hold it if the write of the new token was not applied.
     before: String,
 }
 

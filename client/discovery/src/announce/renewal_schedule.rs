@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Shorter renewal periods are not aligned to the clock, because one second would be a large part of them.
+/// Minimum renewal period for aligning renewals to whole seconds. Rounding by up to a second would distort a
+/// shorter period too much.
 const MIN_ALIGNED_PERIOD: Duration = Duration::from_secs(3);
 
 /// Cluster hosts renew their own leases at wall-clock multiples of this interval.
@@ -36,7 +37,7 @@ mod tests {
         let millis = Duration::from_millis;
         assert_eq!(round_delay_down(millis(10_000), millis(5_700), 1), millis(9_300));
         assert_eq!(round_delay_down(millis(9_999), millis(15_003), 1), millis(9_997));
-        // The target second has just started.
+        // The renewal falls within the current second, so the rounded delay is zero.
         assert_eq!(round_delay_down(millis(2), millis(25_001), 1), Duration::ZERO);
         assert_eq!(round_delay_down(Duration::ZERO, millis(25_001), 1), Duration::ZERO);
         assert_eq!(round_delay_down(millis(10_000), millis(6_020), 3), millis(8_980));

@@ -35,7 +35,8 @@ impl Announcer {
     /// Re-lists a key's directory after a write conflict.
     pub(super) async fn resync_after_conflict(&mut self, key: &str) -> Result<(), StoreUnavailable> {
         if self.resync_directory(directory_of(key)).await? == 0 {
-            // Without read permission, the write would be retried forever.
+            // We may not read the directory, so the conflict cannot be resolved. Mark the key as rejected, or
+            // its write would be retried forever.
             self.known.refused.insert(key.to_owned());
         }
         Ok(())
@@ -73,8 +74,8 @@ impl Announcer {
     /// Waits until a change by another writer requires reconciliation.
     pub(super) async fn wait_for_external_change(&mut self) {
         if self.write_mode == WriteMode::SingleWrites {
-            // In this mode every write already saves the whole state file, so saving again after the response
-            // is affordable.
+            // Without transactions, the whole state file is already saved before every write, so one more
+            // save after the response is affordable.
             self.save_confirmed_writes();
         }
         self.remove_empty_directories().await;

@@ -208,7 +208,7 @@ impl Announcer {
     /// Sends one transaction. Returns the error if the store rejects it.
     async fn commit(&mut self, batches: &[Batch]) -> Result<Option<SdkError>, StoreUnavailable> {
         if self.write_mode == WriteMode::Transactions && self.until_renewal().is_zero() {
-            // A series of many or slow transactions can outlast the lease TTL.
+            // Renew the lease now: a series of many or slow transactions can outlast its TTL.
             self.renew().await?;
         }
         if self.write_mode != WriteMode::Transactions {
@@ -257,8 +257,9 @@ impl Announcer {
                 Ok(Some(error))
             }
             Err(error) => {
-                // If the transaction were applied after the next read, its keys would look foreign and never
-                // be removed. Reacquiring the lease with a new value makes it fail instead.
+                // The transaction's outcome is unknown. If it were applied late, after our next read, its
+                // keys would look like another writer's and never be removed. Reacquire the lease with a new
+                // token, so that a late transaction fails.
                 self.write_mode = WriteMode::Unknown;
                 Err(StoreUnavailable(error))
             }
@@ -288,7 +289,7 @@ impl Announcer {
         WireWrite::Set(SetWrite {
             key: write.key.clone(),
             value: if refresh { String::new() } else { value.clone() },
-            // A handed-over key gets a plain TTL until its new owner attaches it to its own lease.
+            // A key handed over to another host gets a plain TTL until that host attaches the key to its own lease.
             ttl: is_handover.then_some(self.ttl),
             lease: (!is_handover).then(|| lease.to_owned()),
             refresh,

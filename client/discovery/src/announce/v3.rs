@@ -35,7 +35,7 @@ struct DesiredV3State {
 #[derive(Debug)]
 pub(super) struct V3Writer {
     updates: watch::Sender<DesiredV3State>,
-    /// Empty if no layout has keys in v3.
+    /// The task that writes the v3 keys; the set is empty if no configured key layout uses v3.
     task: JoinSet<()>,
 }
 
@@ -64,7 +64,8 @@ impl V3Writer {
             return;
         }
         if announcer.fencing.is_some() {
-            // The store may have rejected a container that this host does not yet know is fenced off.
+            // Write only containers that are registered in v2: the store may have rejected one that moved to
+            // another host without this host knowing yet.
             let ours = announcer.known.ours.values();
             let registered: BTreeSet<&str> = ours.map(|key| key.container.as_str()).collect();
             let is_registered = |one: &&Arc<Registration>| {
@@ -101,7 +102,8 @@ impl V3Reconciler {
             let desired = updates.borrow_and_update().clone();
             let received_at = Instant::now();
             let mut backoff = INITIAL_BACKOFF;
-            // Use half the period so that a slightly early update does not postpone the lease renewal.
+            // Renew the lease once half the renewal period has passed, so that an update that arrives
+            // slightly early still renews it.
             while let Err(error) = self.reconcile(&desired, self.period / 2).await
                 && error.may_pass()
             {

@@ -9,8 +9,8 @@ use super::answer::TC_FLAG;
 /// Maximum number of cached queries. The cache is cleared when it is full or a service changes.
 const MAX_CACHED_QUERIES: usize = 4096;
 
-/// Maximum answer records in a cacheable response, since one rotation is stored per record. Larger responses
-/// are rebuilt each time.
+/// Maximum answer records in a cacheable response. A response with N records is cached in N round-robin
+/// orders, so larger ones are rebuilt for each query instead.
 const MAX_ROTATIONS: usize = 16;
 
 /// Byte range of ANCOUNT in the DNS header.

@@ -59,7 +59,7 @@ impl Forwarder {
         }
         let _guard = InFlightGuard(self, key);
         let response = self.servers.forward(query, is_tcp, &self.own_servers()).await;
-        // All waiters may be gone already.
+        // Ignore a send error: no duplicate query may be waiting for this response.
         let _ = sender.send(Some(response.clone()));
         response
     }

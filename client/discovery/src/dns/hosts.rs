@@ -52,7 +52,7 @@ impl HostnameCache {
         entries.insert(name, (Instant::now(), addresses.into()));
     }
 
-    /// Extends the previous result after a failed lookup.
+    /// After a failed lookup, keeps the hostname's previously cached addresses for another TTL.
     fn keep_previous(&self, name: Name) {
         let old = self.entries().get(&name).map(|(_, addresses)| Arc::clone(addresses));
         self.put(name, &old.unwrap_or_default());

@@ -59,7 +59,7 @@ impl LazyCacheSync {
         }
     }
 
-    /// For a cache that another task keeps in sync.
+    /// Creates an instance that never starts a sync, for a service cache that another task already keeps up to date.
     pub(super) fn synced_externally() -> Self {
         Self {
             store: None,

@@ -16,10 +16,10 @@ pub(super) const STATUS_LABEL: &[u8] = b"_status";
 /// The DNS limit for one TXT string, in bytes. Longer strings are omitted and counted in `left-out=`.
 const MAX_STRING_BYTES: usize = 255;
 
-/// Maximum strings per TXT record. The rest are counted in `left-out=`.
+/// Maximum strings per TXT record. A `left-out=N` string reports how many were omitted.
 const MAX_STRINGS: usize = 32;
 
-/// Maximum instances per response. The rest are counted in `more=` and can be queried by name.
+/// Maximum instances per TXT response. A `more=N` string reports how many were omitted; those can be queried by name.
 const MAX_INSTANCES: usize = 64;
 
 /// One TXT record per instance, with its name, ID, tags and attributes.

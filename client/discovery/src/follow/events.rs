@@ -15,8 +15,8 @@ use crate::error_codes::{HISTORY_CLEARED, KEY_NOT_FOUND};
 /// Timeout after which a watch is reissued, because a member that dies silently does not close its connections.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum seconds between progress notifications. The event history holds 1,000 events, and 100 hosts
-/// produce 45 per second.
+/// Maximum seconds between watch progress notifications, which keep the watch index within the store's
+/// 1,000-event history. A cluster of 100 hosts produces 45 events per second.
 const MAX_PROGRESS_INTERVAL_SECS: u64 = 10;
 
 /// The `action` value of a progress notification.
@@ -26,7 +26,7 @@ const PROGRESS_ACTION: &str = "progress";
 #[derive(Debug)]
 enum WatchMode {
     LongPoll,
-    /// A progress notification has just arrived, so open a stream next.
+    /// A progress notification has shown that the store supports streaming watches, so the next request opens a stream.
     NewStream,
     /// An open stream and the time of its last message.
     Stream(EventStream, Instant),
@@ -49,7 +49,8 @@ pub struct ResumableWatch {
     idle_timeout: Duration,
     /// Seconds between progress notifications; `None` disables them.
     progress: Option<u64>,
-    /// The store sends progress notifications, so a timeout is a failure.
+    /// Whether the store is known to send periodic progress notifications. If so, a watch that stays silent
+    /// until its timeout has failed.
     expects_progress: bool,
     mode: WatchMode,
 }
@@ -57,7 +58,7 @@ pub struct ResumableWatch {
 /// An item returned by the watch.
 #[derive(Debug)]
 pub enum EventOrGap {
-    /// The next event.
+    /// The next change to a watched key.
     Event(Box<KeyAnswer>),
     /// The watch resumed after a failure without missing events.
     Resumed,

@@ -52,7 +52,7 @@ impl Watches {
         self.wait_until_quiet(debounce).await;
     }
 
-    /// Waits for a change.
+    /// Waits until a watched key changes.
     pub(super) async fn wait_for_change(&self) {
         self.state.changed.notified().await;
     }

@@ -21,9 +21,9 @@ pub struct SharedServices {
     directory: Arc<str>,
     services: Arc<RwLock<Services>>,
     changed: watch::Sender<()>,
-    /// Incremented on every change.
+    /// The cache version, incremented whenever the cached services change.
     changes: Arc<AtomicU64>,
-    /// Set if this process runs an engine.
+    /// The containers of the local engine; set only if this process runs one.
     local_containers: Arc<OnceLock<LocalContainers>>,
 }
 
@@ -46,7 +46,7 @@ pub struct Service(BTreeMap<String, Endpoint>);
 pub struct Endpoint {
     /// The port inside the container.
     pub port: u16,
-    /// `tcp`, `udp` or `sctp`.
+    /// The transport protocol: `tcp`, `udp` or `sctp`.
     pub protocol: String,
     /// The IP address or hostname to connect to.
     pub host: Host,
@@ -59,16 +59,16 @@ pub struct Endpoint {
     /// The key has a TTL, as all keys written by engines do.
     expires: bool,
     pub(super) claim: AddressClaim,
-    /// Round-robin counters for responses in which this endpoint has the lowest key.
+    /// Counters that rotate the order of DNS answers. A response uses the counters of its first endpoint in key order.
     pub round_robin: RoundRobinCounters,
 }
 
 /// Response counters that rotate which instance is listed first.
 #[derive(Debug, Default)]
 pub struct RoundRobinCounters {
-    /// Counter for A and AAAA responses.
+    /// Round-robin position for A and AAAA responses.
     pub address_queries: AtomicUsize,
-    /// Counter for SRV responses.
+    /// Round-robin position for SRV responses.
     pub srv_queries: AtomicUsize,
 }
 
@@ -93,11 +93,11 @@ impl SharedServices {
         }
     }
 
-    /// Connects the cache to the local engine's containers, so that their addresses are never returned for
-    /// other instances. Requires a Tokio runtime.
+    /// Gives the cache access to the local engine's containers, so that it never returns another instance's
+    /// address if a local container has the same one. Requires a Tokio runtime.
     pub fn set_local_containers(&self, local_containers: LocalContainers) {
         let (services, mut container_changes) = (self.clone(), local_containers.changes.clone());
-        // Set only once, since a process has a single engine.
+        // The local containers are set only once, since a process has a single engine.
         if self.local_containers.set(local_containers).is_ok() {
             tokio::spawn(async move {
                 while container_changes.changed().await.is_ok() {
@@ -112,7 +112,7 @@ impl SharedServices {
         self.local_containers.get()
     }
 
-    /// Subscribes to future changes.
+    /// Returns a receiver that is notified when the cached services change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -288,7 +288,7 @@ impl Services {
         }
     }
 
-    /// Determines the owner of each of a service's addresses.
+    /// Determines from the instance documents which container each of a service's addresses belongs to.
     fn resolve_owners(&mut self, name: &[u8]) {
         let Some(Service(endpoints)) = self.by_name.get_mut(name) else {
             return;

@@ -11,15 +11,15 @@ use tokio::sync::watch;
 use crate::announce::belongs_to_service;
 use crate::reachability::{Reachability, unreachable_message};
 
-/// The owner of an address.
+/// Which container a registered address is supposed to reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum AddressOwner {
-    /// Registered manually or for a non-container process, so it is not verified.
+    /// The address was registered manually or for a non-container process, so its owner is not verified.
     #[default]
     Trusted,
-    /// One of the containers with these short IDs.
+    /// The address belongs to one of the containers with these short IDs.
     Containers(Vec<String>),
-    /// Some container of this service; no instance document identifies it.
+    /// The address belongs to some container of this service, but no instance document says which.
     AnyOfService(String),
 }
 
@@ -28,7 +28,7 @@ pub(crate) enum AddressOwner {
 pub(crate) struct AddressClaim {
     pub owner: AddressOwner,
     pub reachability: Reachability,
-    /// The owner's hostname, for messages.
+    /// The name of the host that runs the address's owner, for error messages.
     pub host: String,
     /// Whether the address has already been reported as unreachable.
     is_reported: AtomicBool,
@@ -64,8 +64,8 @@ impl AddressClaim {
         }
     }
 
-    /// Merges the instance documents' claims on a key's address. `id` is the container ID in the key, if any;
-    /// `service` is set for keys written by an engine.
+    /// Determines the owner and reachability of a key's address from all instance documents that list the
+    /// address. `id` is the container ID in the key, if any; `service` is set for keys written by an engine.
     pub(super) fn merge(claims: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
         let is_match = |claim: &&&Self| match (&claim.owner, id) {
             (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
@@ -133,7 +133,8 @@ fn is_registered_owner(
     match owner {
         AddressOwner::Trusted => true,
         AddressOwner::Containers(ids) => {
-            // Several containers may share an address.
+            // Accept any local container as the owner, because containers that share a network namespace
+            // share an address.
             let is_local = |id: &String| {
                 let mut local = registered.iter();
                 container_id.starts_with(id) || local.any(|found| found.container_id.starts_with(id))

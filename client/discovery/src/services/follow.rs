@@ -75,7 +75,8 @@ pub async fn sync_service_cache(store: EtcdClient, services: SharedServices) {
     );
 }
 
-/// Loads the services once, for callers that cannot wait for [`follow`], which also handles retries.
+/// Loads the services into the cache once, without retries, for callers that cannot wait for the background
+/// task [`sync_service_cache`].
 pub async fn read_once(store: &EtcdClient, services: &SharedServices) {
     if let Err(failures) = list(WatchedDirectory::Services, store, services).await {
         let error = failures.into_error().chain();

@@ -124,7 +124,7 @@ impl EngineClient {
         self.get(&format!("/berth/placements{name}"), &Query::new()).await
     }
 
-    /// The container moves that would rebalance the hosts.
+    /// Lists the moves of containers to other hosts that would rebalance the cluster.
     ///
     /// # Errors
     /// If the connection fails or the engine returns an error.
@@ -132,7 +132,7 @@ impl EngineClient {
         self.get("/berth/moves", &Query::new()).await
     }
 
-    /// Requests a container move. Poll [`Self::placements`] to see when it is done.
+    /// Asks the cluster to move a container to another host. Poll [`Self::placements`] to see when it is done.
     ///
     /// # Errors
     /// Connection or API errors; 404 if the container or host is unknown.

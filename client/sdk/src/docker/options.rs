@@ -14,9 +14,9 @@ pub struct ListOptions {
 /// Options for reading a container's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogsOptions {
-    /// Standard output.
+    /// Include the container's standard output.
     pub stdout: bool,
-    /// Standard error.
+    /// Include the container's standard error.
     pub stderr: bool,
     /// Keep streaming until the container exits.
     pub follow: bool,
@@ -24,9 +24,9 @@ pub struct LogsOptions {
     pub timestamps: bool,
     /// Return only this many lines from the end.
     pub tail: Option<u64>,
-    /// Start time, as `seconds[.nanoseconds]`.
+    /// Return only log lines written since this Unix time, given as `seconds[.nanoseconds]`.
     pub since: Option<String>,
-    /// End time.
+    /// Return only log lines written up to this time.
     pub until: Option<String>,
     /// Include the extra attributes recorded with each line.
     pub details: bool,
@@ -61,11 +61,11 @@ impl Default for LogsOptions {
 /// The container streams to attach to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttachStreams {
-    /// Standard input.
+    /// Attach to the container's standard input.
     pub stdin: bool,
-    /// Standard output.
+    /// Attach to the container's standard output.
     pub stdout: bool,
-    /// Standard error.
+    /// Attach to the container's standard error.
     pub stderr: bool,
 }
 

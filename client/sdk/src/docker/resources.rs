@@ -32,7 +32,7 @@ pub struct NetworkOptions {
     pub subnets: Vec<(String, Option<String>, Option<String>)>,
     /// Driver options.
     pub options: BTreeMap<String, String>,
-    /// Labels.
+    /// Labels to set on the network.
     pub labels: BTreeMap<String, String>,
 }
 

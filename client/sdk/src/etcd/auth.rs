@@ -199,7 +199,7 @@ impl EtcdClient {
     }
 }
 
-/// Percent-encodes the name, which is arbitrary user input.
+/// Builds the URL path of a user or role. Percent-encodes the name, which is arbitrary user input.
 fn auth_resource_path(kind: &str, name: &str) -> String {
     let name: String = percent_encoding::utf8_percent_encode(name, FORM_ENCODE_SET).collect();
     format!("/v2/auth/{kind}/{name}")

@@ -24,7 +24,7 @@ pub struct BackupStream {
 }
 
 impl BackupStream {
-    /// The next bytes; `None` at the end.
+    /// The next chunk of the backup; `None` at its end.
     ///
     /// # Errors
     /// If the connection breaks or no data arrives for a minute.
@@ -34,7 +34,7 @@ impl BackupStream {
             match frame.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))? {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(io::Error::other(error)),
-                // Ignore trailers.
+                // Return only data frames; HTTP trailers are ignored.
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         return Ok(Some(data));

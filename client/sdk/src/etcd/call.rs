@@ -120,7 +120,7 @@ impl KeysCall {
         Self::new(Method::DELETE, key)
     }
 
-    /// Waits for a change.
+    /// Builds a watch request that waits for a change to the key.
     #[must_use]
     pub fn watch(key: &str, recursive: bool, wait_index: Option<u64>) -> Self {
         Self::new(Method::GET, key)

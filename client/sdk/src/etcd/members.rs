@@ -205,7 +205,7 @@ impl EtcdClient {
     }
 }
 
-/// Percent-encodes the ID, which is arbitrary user input.
+/// Builds the URL path of a member. Percent-encodes the ID, which is arbitrary user input.
 fn member_path(id: &str) -> String {
     let id: String = percent_encoding::utf8_percent_encode(id, super::FORM_ENCODE_SET).collect();
     format!("/v2/members/{id}")

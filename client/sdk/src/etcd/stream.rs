@@ -36,8 +36,8 @@ impl EventStream {
 }
 
 impl EtcdClient {
-    /// Opens a [`KeysCall::watch`] as a stream on the member that responded last. Only Berth supports a past
-    /// index: etcd sends one event and then nothing.
+    /// Opens a [`KeysCall::watch`] as a stream on the member that responded last. Streaming from a past
+    /// `waitIndex` works only with Berth: etcd sends one event and then nothing.
     ///
     /// # Errors
     /// If that member rejects the request or does not respond.

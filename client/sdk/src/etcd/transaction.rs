@@ -42,7 +42,8 @@ impl SdkError {
     /// Nothing was written; single writes still work.
     #[must_use]
     pub fn knows_no_transactions(&self) -> bool {
-        // Old Berth versions restrict `/berth` paths to root, so they return 401 before 404.
+        // Treat 401 as an unknown endpoint too: old Berth versions restrict `/berth` paths to the root user,
+        // so other users get 401 instead of 404.
         let unknown = [
             StatusCode::NOT_FOUND,
             StatusCode::METHOD_NOT_ALLOWED,

@@ -69,7 +69,7 @@ impl DetachKeys {
     }
 }
 
-/// One character, or `ctrl-` with a letter or one of `@[\]^_`.
+/// Parses one detach key into its byte: a single character, or `ctrl-` with a letter or one of `@[\]^_`.
 fn parse_key(text: &str) -> Option<u8> {
     match (text.strip_prefix("ctrl-"), text.as_bytes()) {
         (Some(rest), _) => match rest.as_bytes() {

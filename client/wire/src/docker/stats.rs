@@ -68,7 +68,7 @@ stats_structs! {
         pub value: u64,
     }
 
-    /// Always empty on Linux.
+    /// The `storage_stats` object of a stats response; always empty on Linux.
     pub struct StorageStats {
         #[serde(skip_serializing_if = "is_zero")]
         pub read_count_normalized: u64,

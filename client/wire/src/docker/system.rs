@@ -21,7 +21,7 @@ document! {
         pub build_time: String,
     }
 
-    /// The product's name.
+    /// `Platform` in the `/version` response, which holds the product name.
     pub struct VersionPlatform {
         pub name: String,
     }
@@ -151,7 +151,7 @@ pub struct EventMessage {
     /// Duplicate of the actor's ID, set on container and image events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// The image, on container events.
+    /// The container's image; set only on container events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub from: String,
     /// The object type, such as `container`, `image` or `network`.
@@ -163,11 +163,11 @@ pub struct EventMessage {
     /// The object that the event is about.
     #[serde(rename = "Actor")]
     pub actor: EventActor,
-    /// Always `local`.
+    /// The event's scope; always `local`.
     pub scope: String,
-    /// Unix seconds.
+    /// When the event happened, in Unix seconds.
     pub time: i64,
-    /// Unix nanoseconds.
+    /// When the event happened, in Unix nanoseconds.
     #[serde(rename = "timeNano")]
     pub time_nano: i64,
 }
@@ -191,7 +191,7 @@ pub struct ProgressMessage {
     /// A progress message, or the ID of the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
-    /// Raw text.
+    /// Output text that the client prints as is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,
     /// The error message, if the operation failed.
@@ -218,7 +218,7 @@ pub struct ProgressDetail {
     /// Bytes transferred so far.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<u64>,
-    /// Total bytes.
+    /// Total number of bytes to transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub total: Option<u64>,
 }

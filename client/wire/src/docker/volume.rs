@@ -57,7 +57,7 @@ document! {
 pub struct PathStat {
     /// The last component of the path.
     pub name: String,
-    /// Size in bytes.
+    /// The file's size in bytes.
     pub size: i64,
     /// Permission and file type bits, as in Go's `FileMode`.
     pub mode: u32,

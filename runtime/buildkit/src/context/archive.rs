@@ -27,7 +27,7 @@ const STICKY: u32 = 1 << 20;
 const IRREGULAR: u32 = 1 << 19;
 const TYPE_MASK: u32 = DIRECTORY | SYMLINK | DEVICE | PIPE | SOCKET | CHAR_DEVICE | IRREGULAR;
 
-/// The only extended attribute that is kept in images.
+/// The extended attribute for file capabilities, the only one that is kept in images.
 const CAPABILITY_XATTR: &str = "security.capability";
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;

@@ -41,9 +41,9 @@ pub(super) struct FileReceiver {
     call: StreamingCall,
     /// Entries not yet fully yielded, with consecutive IDs.
     waiting: VecDeque<Entry>,
-    /// The ID of the first waiting entry.
+    /// The `fsutil` file ID of the first entry in the `waiting` queue.
     first_id: u32,
-    /// Number of waiting entries already considered for prefetching.
+    /// Number of queued entries already checked for whether to request their contents in advance.
     prefetch_cursor: usize,
     bytes_ahead: u64,
     files_ahead: usize,

@@ -1,4 +1,4 @@
-//! `moby.buildkit.v1.Control`.
+//! Protobuf messages of BuildKit's `moby.buildkit.v1.Control` gRPC service.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) struct WorkerRecord {
     pub(crate) version: Option<BuildkitVersion>,
 }
 
-/// `pb.Platform`.
+/// An OS and CPU architecture (BuildKit's `pb.Platform`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Platform {
     #[prost(string, tag = "1")]
@@ -64,7 +64,7 @@ pub(crate) struct SolveRequest {
     pub(crate) reference: String,
     #[prost(message, optional, tag = "2")]
     pub(crate) definition: Option<Definition>,
-    /// Used by older clients, which support only one exporter.
+    /// The exporter (output type) requested by older clients, which support only one per build.
     #[prost(string, tag = "3")]
     pub(crate) exporter: String,
     #[prost(btree_map = "string, string", tag = "4")]

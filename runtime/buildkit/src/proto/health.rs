@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`.
+//! Protobuf messages of the standard gRPC health service, `grpc.health.v1.Health`.
 
 use prost::Message;
 

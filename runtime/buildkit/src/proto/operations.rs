@@ -26,7 +26,7 @@ struct Input {
     digest: String,
 }
 
-/// `pb.SourceOp`.
+/// A build graph operation that loads a source, such as an image (BuildKit's `pb.SourceOp`).
 #[derive(Clone, PartialEq, Message)]
 struct Source {
     #[prost(string, tag = "1")]
@@ -46,7 +46,7 @@ impl Definition {
         let digest = Sha256::digest(&source);
         let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         let digest = format!("sha256:{digest}");
-        // The terminal operation only points to the result.
+        // A BuildKit build graph (LLB) ends with an operation that does nothing but point to the result.
         let last = Operation {
             inputs: vec![Input { digest: digest.clone() }],
             ..Operation::default()

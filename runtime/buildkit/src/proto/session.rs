@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-/// `fsutil.types.Packet.PacketType`.
+/// Packet types of BuildKit's file transfer protocol (`fsutil.types.Packet.PacketType`).
 pub(crate) const STAT: i32 = 0;
 pub(crate) const REQUEST: i32 = 1;
 pub(crate) const DATA: i32 = 2;
 pub(crate) const FINISH: i32 = 3;
 pub(crate) const ERROR: i32 = 4;
 
-/// `fsutil.types.Packet`.
+/// A message of BuildKit's file transfer protocol (`fsutil.types.Packet`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Packet {
     #[prost(int32, tag = "1")]
@@ -28,7 +28,7 @@ pub(crate) struct Packet {
 /// `fsutil.types.Stat`. `mode` uses Go's `os.FileMode` bits.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Stat {
-    /// File names need not be valid UTF-8.
+    /// The file's path, as bytes because file names need not be valid UTF-8.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) path: Vec<u8>,
     #[prost(uint32, tag = "2")]
@@ -39,7 +39,7 @@ pub(crate) struct Stat {
     pub(crate) gid: u32,
     #[prost(int64, tag = "5")]
     pub(crate) size: i64,
-    /// In nanoseconds.
+    /// The file's modification time, in Unix nanoseconds.
     #[prost(int64, tag = "6")]
     pub(crate) modified: i64,
     #[prost(bytes = "vec", tag = "7")]
@@ -52,21 +52,21 @@ pub(crate) struct Stat {
     pub(crate) attributes: BTreeMap<String, Vec<u8>>,
 }
 
-/// `BytesMessage` of several services.
+/// A chunk of raw bytes: the `BytesMessage` type that several BuildKit services use.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Piece {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) data: bytes::Bytes,
 }
 
-/// `moby.filesync.v1.CredentialsRequest`.
+/// Asks the client for a registry's credentials (`moby.filesync.v1.CredentialsRequest`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CredentialsRequest {
     #[prost(string, tag = "1")]
     pub(crate) host: String,
 }
 
-/// `moby.filesync.v1.CredentialsResponse`.
+/// The client's credentials for a registry (`moby.filesync.v1.CredentialsResponse`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CredentialsResponse {
     #[prost(string, tag = "1")]
@@ -75,14 +75,14 @@ pub(crate) struct CredentialsResponse {
     pub(crate) secret: String,
 }
 
-/// `moby.buildkit.secrets.v1.GetSecretRequest`.
+/// Asks the client for a build secret (`moby.buildkit.secrets.v1.GetSecretRequest`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct GetSecretRequest {
     #[prost(string, tag = "1")]
     pub(crate) id: String,
 }
 
-/// `moby.buildkit.secrets.v1.GetSecretResponse`.
+/// The contents of a build secret (`moby.buildkit.secrets.v1.GetSecretResponse`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct GetSecretResponse {
     #[prost(bytes = "vec", tag = "1")]

@@ -23,7 +23,7 @@ const IGNORED_ACTIONS: [&str; 9] = [
 /// Engine objects that must be inspected again.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
-    /// Events may have been missed.
+    /// Inspect all engine objects again, because events may have been missed.
     pub(super) everything: bool,
     pub(super) images: bool,
     pub(super) containers: BTreeSet<String>,

@@ -1,5 +1,6 @@
-//! Fencing deadlines of at-most-once containers. [`LeaseClock`] derives them from writes to the host's lease,
-//! and the engine passes them to the keeper.
+//! Fencing for containers that must never run on two hosts: each is killed at a deadline unless this host
+//! renews its lease. [`LeaseClock`] derives the deadlines from lease writes, and the keeper (container shim)
+//! enforces them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,8 @@ use tokio::sync::watch;
 
 use super::AgentState;
 
-/// How long to wait for the local view to show a new lease. On timeout, the next renewal sets the deadlines.
+/// How long to wait for the cached cluster state to show this host's new lease. On timeout, the next lease
+/// renewal sets the fencing deadlines instead.
 const VIEW_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fencing deadlines by container ID, as time since boot.
@@ -23,7 +25,7 @@ pub(crate) struct Fencing {
     deadlines: watch::Sender<Deadlines>,
 }
 
-/// Reads `CLOCK_BOOTTIME`, the clock that the keeper uses.
+/// Reads `CLOCK_BOOTTIME`, the clock against which the keeper (container shim) checks fencing deadlines.
 fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
@@ -38,7 +40,8 @@ impl Fencing {
         self.lease_clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it is certain that none of the containers that `view` places on this host has failed over.
+    /// Whether this host's lease guarantees that no container assigned to it in the cached cluster state
+    /// `view` has failed over to another host.
     pub(crate) fn rules_out_failover(&self, view: &State) -> bool {
         self.lease_clock().is_guaranteed_valid(view, since_boot())
     }
@@ -54,7 +57,8 @@ impl Fencing {
 }
 
 impl AgentState {
-    /// Call before writing the host's lease.
+    /// Records the start of a write to this host's lease, for computing fencing deadlines. Call it before
+    /// sending the write.
     pub(crate) fn begin_lease_write(&self) -> LeaseWrite {
         let view = self.store.snapshot();
         self.fencing.lease_clock().start_write(&view, since_boot())
@@ -80,7 +84,8 @@ impl AgentState {
         });
     }
 
-    /// A container's fencing deadline; `None` unless it is an at-most-once container.
+    /// When the container must be killed unless this host renews its lease. `None` unless the container must
+    /// never run on two hosts at once.
     pub(crate) fn deadline(&self, id: &str) -> Option<Duration> {
         let record = self.records.get(id).filter(|record| record.request.is_single())?;
         let view = self.store.snapshot();
@@ -95,7 +100,7 @@ impl AgentState {
     pub(crate) async fn wait_until_unfenced(&self, id: &str) {
         let mut renewals = self.fencing.deadlines.subscribe();
         while self.deadline(id).is_some_and(|deadline| deadline <= since_boot()) {
-            // Cannot fail: `self` owns the sender.
+            // Waiting for new deadlines cannot fail, because `self` owns the channel's sender.
             drop(renewals.changed().await);
         }
     }

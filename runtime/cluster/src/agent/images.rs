@@ -1,5 +1,5 @@
-//! Copies images between hosts by digest. No registry credentials are stored: the host that received the
-//! request pulled with the client's.
+//! Copies images between hosts by digest. No registry credentials need to be stored, because the host that
+//! received the create request has already pulled the image with the client's credentials.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -16,7 +16,8 @@ use crate::error::ClusterError;
 const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a fetch failure is reported before the scheduler may request the image again.
 const FAILURE_TTL: Duration = Duration::from_secs(20);
-/// Slow failures are reported for longer, so that every host gets a try before the first one is asked again.
+/// A failed image fetch stays reported for an additional multiple of the time it took, up to a maximum, so
+/// that the scheduler tries every other host before this one again.
 const FAILURE_TTL_FACTOR: u32 = 100;
 const MAX_FAILURE_TTL: Duration = Duration::from_secs(600);
 
@@ -95,8 +96,9 @@ fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) ->
     sources
 }
 
-/// Tags an image with the name that the client used. Across the cluster the most recent tag wins, so this is
-/// skipped if it would repoint a name or restore a tag removed before a move.
+/// Tags a fetched image with the name that the client used. The newest tag wins cluster-wide, so this is
+/// skipped if the name already exists here, or if the tag was removed before the container moved to this
+/// host.
 pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
     let name = familiar_name(&image.name);
     let is_in_use = agent.store.view.borrow().status.values().any(|status| {
@@ -106,7 +108,8 @@ pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container
             .get(&image.id)
             .is_some_and(|names| names.contains(&name))
     });
-    // A removed host has no status, so its tags are unknown.
+    // Only treat a missing tag as deliberately removed if the container's previous host still has a status
+    // record; the tags of a host removed from the cluster are unknown.
     let from = container.plan.as_ref().filter(|_| container.observed().is_some());
     let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
     if name.contains('@') || has_moved && !is_in_use || exists_locally(agent, &name).await? {
@@ -122,7 +125,7 @@ pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container
     if is_contested {
         return Ok(());
     }
-    // Ignore errors: the container is created from the image ID anyway.
+    // Ignore a tagging error: the container is created from the image ID anyway.
     drop(agent.engines.local().tag(&image.id, &image.name).await);
     Ok(())
 }

@@ -21,7 +21,8 @@ use crate::error::ClusterError;
 struct LocalContainer {
     name: String,
     reserved: Reserved,
-    /// The container itself and the resources that it shares.
+    /// Host-local resources that a cluster container could share with this container: the container itself,
+    /// its networks and its volumes.
     ties: BTreeSet<LocalResource>,
     /// Names and IDs of referenced containers that are not resolved yet.
     references: Vec<String>,
@@ -37,10 +38,10 @@ fn volumes_of(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResourc
 pub(super) struct Observer {
     pub(super) local: LocalState,
     has_observed: bool,
-    /// The cluster's containers.
+    /// Inspect results of the cluster containers on this host, by container ID.
     placed: BTreeMap<String, Arc<ContainerInspect>>,
     local_containers: BTreeMap<String, LocalContainer>,
-    /// Network create requests by network ID.
+    /// The request body that would recreate each network, by network ID.
     networks: BTreeMap<String, Value>,
     warnings: Warnings,
 }
@@ -219,7 +220,8 @@ impl Observer {
     fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<String> {
         let host = &inspected.host_config;
         let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
-        // Inspect lists only links on the default network, and only those require their target.
+        // Consider links only if the inspect output has any: it lists only links on the default network, and
+        // only those need the linked container in order to start.
         let links = request.create["HostConfig"]["Links"]
             .as_array()
             .filter(|_| host.links.is_some());

@@ -9,7 +9,7 @@ use berth_wire::docker::PortMap;
 
 use super::AgentState;
 
-/// Only the first ports of a large range are probed.
+/// Maximum number of ports to test by binding them. The rest of a large port range is not checked.
 const MAX_PROBES: usize = 100;
 
 /// The ports of a request that cannot be bound now, with their protocols.

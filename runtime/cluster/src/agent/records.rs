@@ -24,7 +24,7 @@ const RECORDS_DIR: &str = "containers";
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     format: u32,
-    /// Generation of the placement that the container was created for.
+    /// Generation number of the host assignment (placement) under which the container was created here.
     pub(crate) generation: u64,
     /// The container is pinned to this host, so it starts after a reboot without the cluster's confirmation.
     pub(crate) is_bound: bool,
@@ -36,10 +36,12 @@ pub(crate) struct Record {
     /// Files that Compose copied into the container, also written back after a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) uploads: Arc<Vec<Upload>>,
-    /// See [`berth_scheduler::Instance::staged`].
+    /// Set if the container was created here for a planned move from another host that has not taken effect
+    /// yet: the store index of that move's placement.
     #[serde(default)]
     pub(crate) staged: Option<u64>,
-    /// See [`berth_scheduler::Instance::stopped_for`].
+    /// Identifies the last planned move to another host that began stopping this container, by the store
+    /// index of its placement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stopped_for: Option<u64>,
 }
@@ -96,7 +98,7 @@ impl Records {
         self.all().keys().cloned().collect()
     }
 
-    /// IDs of the at-most-once containers.
+    /// IDs of the containers that must never run on two hosts at once.
     pub(crate) fn at_most_once_ids(&self) -> BTreeSet<String> {
         let all = self.all();
         let singles = all.iter().filter(|(_, record)| record.request.is_single());
@@ -129,7 +131,8 @@ impl Records {
         self.save(id, record).await
     }
 
-    /// Clears the `staged` flag once the container's planned move has taken effect.
+    /// Marks a container that was created in advance for a move to this host as no longer `staged`, once the
+    /// move has taken effect.
     pub(super) async fn mark_move_completed(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
         self.save(id, Record { staged: None, ..record }).await
@@ -186,7 +189,7 @@ impl Records {
                 continue;
             };
             let flags = (bound.contains(id.as_str()), dependencies.contains(id.as_str()));
-            // Uploads are only ever added.
+            // The list of files copied into a container only grows, so a longer list is a newer one.
             let uploads = container
                 .uploads
                 .as_ref()
@@ -207,8 +210,8 @@ impl Records {
         changed
     }
 
-    /// Whether the local instance is not the container's current one: it has moved away, is still staged, or
-    /// was removed.
+    /// Whether this host's instance of the container is not the current one: the container has moved away,
+    /// has not finished moving here, or was removed.
     pub(crate) fn is_superseded(&self, state: &State, id: &str) -> bool {
         let is_holder = state.containers.get(id).and_then(Container::instance_host) == Some(&self.host);
         self.get(id).is_some_and(|record| {
@@ -223,7 +226,7 @@ impl Records {
         }
     }
 
-    /// Publishes the transaction condition under which the announcer may register each container.
+    /// Publishes, for each container, the store condition under which this host may register it for service discovery.
     pub(super) fn publish_fences(&self, state: &State) {
         let of = |(id, record): (&String, &Record)| {
             let placement = self.placement(record);

@@ -17,7 +17,8 @@ type Networks = BTreeMap<String, Value>;
 pub(super) struct ContainerChanges {
     /// Updatable fields of `HostConfig`.
     pub(super) host_config: Value,
-    /// Kept outside `host_config`, which older versions compare as a whole.
+    /// The container's block I/O weight. It is stored outside `host_config` because older Berth versions
+    /// compare that object as a whole.
     pub(super) blkio_weight: Option<Value>,
     /// Endpoint settings by network name.
     pub(super) endpoints: BTreeMap<String, Value>,
@@ -25,7 +26,8 @@ pub(super) struct ContainerChanges {
     pub(super) networks: Networks,
     /// Engine-assigned host port for each container port, e.g. `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
-    /// Aliases of the default-network links that remain after `rm --link`; `None` if the request has no such links.
+    /// Aliases of the container's `--link`s on the default network, minus those removed with
+    /// `docker rm --link`. `None` if it was created without such links.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) links: Option<Vec<String>>,
 }
@@ -93,7 +95,7 @@ impl ContainerChanges {
         let name = match by_name.or_else(|| by_id().map(|(_, network)| network)) {
             Some(network) => network["Name"].as_str().unwrap_or_default(),
             None if is_default || is_id && !self.endpoints.contains_key(mode) => "bridge",
-            // The network was created after the container.
+            // The network is not in the original create request, because it was created after the container.
             None => mode,
         }
         .to_owned();

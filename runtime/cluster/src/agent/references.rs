@@ -1,15 +1,18 @@
-//! Pure logic for the containers referenced by links, `volumes-from` and namespace modes. Before a move they
-//! may be renamed or removed, and their names reused.
+//! Updates a container's references to other containers (links, `volumes-from`, shared namespaces) when it
+//! moves to another host. The referenced containers may have been renamed or removed, and their names reused.
+//! No I/O.
 
 use std::collections::BTreeMap;
 
 use berth_scheduler::{LocalResource, Request};
 use serde_json::{Value, json};
 
-/// Namespace mode fields, each with the private-namespace value to use if the shared container was removed.
-/// Only stopped containers move in that case.
+/// `HostConfig` fields that can share another container's namespace, each with the fallback value to use if
+/// that container was removed. In that case the sharing container moves to another host only if it is
+/// stopped.
 const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
-/// Prefix of a pin's description, followed by the container reference as the client wrote it.
+/// Prefix in the description of a pin (a dependency on a host-local resource) that refers to another
+/// container. The name or ID given by the client follows it.
 pub(crate) const PIN_PREFIX: &str = "container ";
 
 /// Maps each outdated reference to its original container ID, or to `None` if that container was removed.
@@ -29,7 +32,8 @@ pub(super) fn split_name_and_suffix(entry: &str) -> (&str, Option<&str>) {
     (name.unwrap_or(entry).trim_start_matches('/'), suffix)
 }
 
-/// Updates the body of a create request. Anonymous volumes that came from a removed container become the container's own.
+/// Rewrites outdated container references in a create request body. Anonymous volumes inherited from a
+/// removed container become this container's own volumes.
 pub(super) fn replace_references(body: &mut Value, replacements: &Replacements<'_>, anonymous_volumes: &[String]) {
     if replacements.is_empty() {
         return;

@@ -34,7 +34,7 @@ impl InterruptedContainers {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds ids, and writes the file.
+    /// Adds container IDs to the set of interrupted containers and writes the set to disk.
     fn save(&self, more: impl IntoIterator<Item = String>) {
         let mut ids = self.ids();
         ids.extend(more);
@@ -64,8 +64,8 @@ impl AgentState {
         self.interrupted.save(running.map(|entry| entry.id));
     }
 
-    /// Whether to restart a container here: it would have failed over but its host came back first, or it was
-    /// killed at its fencing deadline.
+    /// Whether to restart a container on this host. That applies if it was due to fail over but this host
+    /// came back first, or if it was killed because the host could not renew its lease in time (fencing).
     pub(crate) fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         let Some(Record {
             request, is_dependency, ..
@@ -104,7 +104,8 @@ impl AgentState {
                 }
             };
             tokio::select! {
-                // On a cloned host, leave the container to the original host.
+                // If this machine was cloned from another host's disk, do not start the container: it belongs
+                // to the original host.
                 () = allowed => !agent.identity.is_duplicate(),
                 _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
             }
@@ -119,8 +120,8 @@ impl AgentState {
         self.records.get(id).is_some() && (is_underway || !view.is_synced || self.records.is_starting(id))
     }
 
-    /// Whether a move that is still active has started stopping the container. The record is marked before
-    /// the stop, so no start can race with it.
+    /// Whether the container is being stopped in order to move to another host. Its local record is marked
+    /// before the stop, so a concurrent start cannot slip through.
     pub(crate) fn is_stopping_for_move(&self, id: &str) -> bool {
         let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
         let view = self.store.snapshot();

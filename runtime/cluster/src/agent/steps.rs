@@ -1,4 +1,5 @@
-//! The engine operations behind the agent's steps.
+//! Container engine operations that the host's cluster agent performs: fetch an image, and create, start,
+//! stop or remove a container.
 
 use std::sync::Arc;
 
@@ -120,7 +121,8 @@ async fn undo_create(
         if is_awaited(volume) {
             continue;
         }
-        // Remove the volume so that it does not duplicate the original. The engine refuses if a container now uses it.
+        // Remove the volume just created here, so that it does not duplicate the one on the container's
+        // original host. The engine refuses if a container now uses it.
         drop(agent.engines.local().remove_volume(volume).await);
     }
     Ok(())
@@ -136,7 +138,8 @@ async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Re
     Ok(())
 }
 
-/// Finds the references of a moved container that no longer resolve to their original targets.
+/// For a container moved to this host, finds its references to other containers (such as links) that no
+/// longer resolve to the same container IDs.
 async fn outdated_references<'a>(agent: &AgentState, request: &'a Request) -> Result<Replacements<'a>, ClusterError> {
     let mut replacements = Replacements::new();
     for (reference, id) in references::resolved_references(request) {
@@ -179,7 +182,7 @@ pub(crate) async fn ensure_network(
     if !keeps_subnet {
         body["IPAM"] = Value::Null;
     }
-    // Report as unavailable: another host may not have this conflict.
+    // Report the failure to create the network as "unavailable", because it may succeed on another host.
     engine
         .create_network(id, &body)
         .await
@@ -195,7 +198,8 @@ pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -
     Ok(())
 }
 
-/// Stops the old instance in a planned move, even if it is still waiting to restart after a reboot.
+/// Stops the local instance of a container that is moving to another host, even if it is still waiting to
+/// restart after a reboot.
 pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     agent.engines.local().stop(id).await?;
     agent.fencing.release(id);
@@ -208,7 +212,7 @@ pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterErro
 pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(inspected) = engine.container(id).await? {
-        // The removal kills a container that cannot be stopped.
+        // Ignore a failed stop: removing the container kills it anyway.
         drop(engine.stop(id).await);
         let (view, own) = (agent.store.snapshot(), agent.identity.id.as_str());
         let is_staged = agent.records.get(id).is_some_and(|record| record.staged.is_some());
@@ -216,7 +220,8 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
             view.containers.get(id).is_some_and(|entry| host(entry) != Some(own))
         };
         let is_aborted = is_staged && is_elsewhere(Container::instance_host);
-        // A `compose down` in the meantime could not remove the project's networks from this host.
+        // Detect a `compose down` that ran while this host was unreachable and therefore left the project's
+        // networks here.
         let is_down = !view.containers.contains_key(id) && inspected.config.labels.contains_key(COMPOSE_PROJECT_LABEL);
         let eviction = view.eviction(own, id).map(|eviction| **eviction).unwrap_or_default();
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);

@@ -15,7 +15,7 @@ use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
 use crate::transport::tls::{PeerService, is_host};
 
-/// The local view is stale after two missed lease renewals.
+/// Age at which the cached cluster state counts as stale: two missed renewals of this host's lease.
 const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
 /// Timeout for a non-quorum read from the local member.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,8 @@ impl JoinedHost {
         for row in &mut rows {
             let member = members.iter().find(|known| known.member.name == row.host.name);
             row.has_vote = member.map(|member| !member.is_learner);
-            // A host interrupted during `leave` has not updated its host record.
+            // If `berth leave` was interrupted, the host's record may still say that it is a store member, so
+            // check the Raft member list too.
             row.host.is_member &= row.silent.is_none() || members.is_empty() || member.is_some();
         }
         rows

@@ -37,8 +37,8 @@ pub(super) async fn remove(InCluster(joined): InCluster, Path(name): Path<String
 }
 
 impl ClusterStore {
-    /// Lists all machines. Without a quorum it falls back to a local read, because that is when operators
-    /// most need a shell.
+    /// Lists all machines. Without a quorum it falls back to a local read, because operators need these
+    /// records to log in to the machines during an outage.
     async fn machines(&self) -> Result<Vec<Machine>, ClusterError> {
         let directory = format!("{DIRECTORY}/machines");
         let options = |quorum| GetOptions {

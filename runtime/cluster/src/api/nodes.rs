@@ -106,8 +106,9 @@ pub(super) async fn update(
         labels: labels.unwrap_or_default(),
     };
     let apply = |settings: &mut HostSettings| {
-        // Every request includes both labels and availability. A no-op update must not move containers, so
-        // only `berth drain` can repeat a drain.
+        // `docker node update` always sends the availability, so treat it as set only if it changed.
+        // Otherwise a no-op update of a drained host would move containers again, which only `berth drain`
+        // may do.
         std::mem::replace(settings, wanted.clone()).availability != wanted.availability
     };
     let version = query.version.filter(|version| *version > LEGACY_NODE_VERSION);
@@ -117,7 +118,7 @@ pub(super) async fn update(
 /// A host as `docker node` shows it.
 fn to_docker_node(row: &HostRow, view: &View) -> Value {
     let host = &row.host;
-    // Read the settings and their version from the same view.
+    // Read the host's settings and their version from the same snapshot of the cluster state, so that they match.
     let settings = view
         .settings
         .get(&host.id)

@@ -56,7 +56,8 @@ pub(super) fn settings_version(view: &View, host: &str) -> u64 {
 }
 
 impl ClusterStore {
-    /// Waits briefly for the local view to catch up with a quorum read of the host's settings.
+    /// Reads a host's settings with a quorum read, then waits briefly until the cached cluster state is at
+    /// least that recent.
     pub(super) async fn catch_up_on_settings(&self, host: &str) {
         let quorum = GetOptions {
             quorum: true,
@@ -147,7 +148,8 @@ pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> A
     json_response(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
-/// Explains the placement of all containers, or of one by name or ID, falling back to the last rejection for that name.
+/// Explains why each container, or the one given by name or ID, was placed on its host. If no container has
+/// that name, explains why the scheduler last rejected it.
 pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
     let Some(joined) = cluster.joined() else {
         return json_response(&json!([]));
@@ -178,8 +180,8 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
-/// Plans a rebalance, excluding unreachable hosts. All are probed, because hosts report only the peers that
-/// they have tried to reach.
+/// Plans the container moves of a rebalance, excluding unreachable hosts. Every host is probed, because
+/// hosts' status reports cover only the peers that they have tried to reach.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     let mut state = joined.store.wait_for_synced_view().await?.state.clone();
     let mut probes = JoinSet::new();

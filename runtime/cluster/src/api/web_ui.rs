@@ -58,7 +58,7 @@ impl Cluster {
                 let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await;
                 let health = match health {
                     Ok(Some(health)) => health.to_string(),
-                    // The client then falls back to the local member.
+                    // Return no result, so that the client falls back to checking the health of the local store member.
                     _ if name == joined.identity.name() || !joined.store.snapshot().is_synced => return None,
                     _ => "unknown".to_owned(),
                 };

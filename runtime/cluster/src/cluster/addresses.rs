@@ -124,7 +124,8 @@ pub(super) fn detect_advertise_address(other: Option<SocketAddr>, bridge: &str) 
     };
     let external = interfaces().into_iter().filter(|(name, _)| !is_internal(name));
     let external: Vec<IpAddr> = external.map(|(_, address)| address).collect();
-    // Nothing is sent; the address is reserved for documentation.
+    // Find the source address of the default route by looking up a route to an IP address reserved for
+    // documentation. No packet is sent.
     let routed = source_address_for(SocketAddr::from(([203, 0, 113, 1], DEFAULT_CLUSTER_PORT))).ok();
     let found = routed
         .filter(|address| external.contains(address))

@@ -58,7 +58,7 @@ impl Cluster {
             .set(&key, &step.authority.certificate, &SetOptions::default())
             .await
             .map_err(|error| store_error(&error))?;
-        // No host can join from now on.
+        // No host can join once the CA rotation is recorded in the store, so this host list is complete.
         let (mut hosts, mut skipped) = (read_hosts(joined).await?, Vec::new());
         for phase in [Phase::Trust, Phase::Switch, Phase::Revoke] {
             if phase != Phase::Trust && !skipped.is_empty() {
@@ -108,7 +108,8 @@ async fn read_hosts(joined: &JoinedHost) -> Result<Vec<Arc<HostDocument>>, Clust
     Ok(state.hosts.values().cloned().collect())
 }
 
-/// Checks that the rotated hosts form a quorum. A starting host can vote in Raft before its cluster port responds.
+/// Checks that the hosts taking part in the CA rotation form a Raft quorum. A working store does not prove
+/// it: a host skipped as down may be starting, and can vote before its cluster port responds.
 async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Result<(), ClusterError> {
     let members = joined.store.client.standings().await.unwrap_or_default();
     let voters = members.iter().filter(|known| !known.is_learner);

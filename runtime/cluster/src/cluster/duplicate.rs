@@ -82,13 +82,14 @@ async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &s
     }
     match post_json::<bool>(stream, crate::membership::join::DUPLICATE_PATH, &lease, CONNECT_TIMEOUT).await {
         Ok(is_other) => is_other,
-        // An older version refuses the request.
+        // A host running an older Berth version rejects this identity check with 403, which still shows that
+        // it is another process.
         Err(error) => error.status() == 403,
     }
 }
 
-/// Starts a store relay on a private port and returns a client for it, so that the engine cannot register the
-/// original host's containers again.
+/// Starts a store proxy on a private port and returns a client for it. The port is private so that this
+/// cloned host's engine cannot register the original host's containers a second time.
 pub(super) async fn start_private_relay(
     own: &LocalHostConfig,
     upstreams: &Arc<Upstreams>,
@@ -125,7 +126,8 @@ impl JoinedHost {
 }
 
 impl Cluster {
-    /// Demotes a running host to a duplicate, when the original was unreachable at startup but is found later.
+    /// Marks this running host as a clone of another machine. Used when the original machine was unreachable
+    /// at startup but is found later.
     pub(super) async fn become_duplicate(self: Arc<Self>, own: LocalHostConfig) {
         let _guard = self.change_lock.lock().await;
         if self.host_id().as_ref() != Some(&own.id) {

@@ -167,7 +167,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the local view shows this host with its lease, so that containers can be placed on it.
+    /// Waits until the cached cluster state shows this host with a live lease, so that containers can be placed on it.
     async fn wait_until_ready(&self, own: &LocalHostConfig) -> bool {
         let Some(joined) = self.joined() else { return false };
         let mut view = joined.store.view.clone();
@@ -322,7 +322,8 @@ impl Cluster {
         ))
     }
 
-    /// Reads the keys to copy, after cutting clients off from the local store.
+    /// Disconnects clients from the standalone store so that it cannot change, then reads the keys to copy
+    /// into the cluster's store.
     async fn isolate_store_and_read_keys(&self, request: &JoinRequest) -> Result<LocalKeys, ClusterError> {
         if !LocalKeys::must_read(request) {
             return Ok(LocalKeys::default());
@@ -341,8 +342,8 @@ impl Cluster {
         request: &JoinRequest,
     ) -> Result<Result<(), ClusterError>, ClusterError> {
         check_members(&PeerTransport::open(self.dir.clone())?, &own.peers).await?;
-        // The local client address is about to serve the cluster's store, where containers are registered
-        // under different addresses.
+        // Pause service registration: the local client port is about to serve the cluster's store, in which
+        // containers must be registered under different addresses.
         self.store_control.pause_registration(true).await?;
         let kept = self.isolate_store_and_read_keys(request).await?;
         self.store_control.set_role(StoreRole::Stopped).await?;
@@ -435,7 +436,8 @@ async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<
     )))
 }
 
-/// Requests admission while serving the reachability challenge on the cluster port and the Raft peer port.
+/// Asks to join the cluster. Meanwhile listens on the cluster port and the Raft peer port, so that the
+/// admitting host can verify that both are reachable.
 async fn request_admission(
     token: &JoinToken,
     applicant: &AdmissionRequest,
@@ -446,8 +448,8 @@ async fn request_admission(
     let bind_ip = bind_ip.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((bind_ip, applicant.peer_port)).await.ok();
     if let Some(Ok(towards)) = other.filter(|_| peers.is_none()).map(source_address_for) {
-        // The local store usually listens on loopback only. If it listens on all addresses, it satisfies the
-        // check itself.
+        // Listen on the Raft peer port for the reachability check. If binding fails because the local store
+        // listens on all addresses, the store's listener passes the check instead.
         peers = TcpListener::bind((towards, applicant.peer_port)).await.ok();
     }
     let peer_challenge = async {

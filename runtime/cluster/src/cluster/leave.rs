@@ -22,7 +22,8 @@ use crate::state::view::QuorumView;
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a forced leave waits for a planned move; a container has ten seconds to stop.
+/// How long a forced leave waits for a container to finish moving between hosts. Stopping the container can
+/// take ten seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The store's limit on the conditions and writes of one transaction.
 const MAX_WRITES: usize = 100;
@@ -51,8 +52,8 @@ impl Cluster {
                 host.name
             )));
         }
-        // The host record may not show the membership yet. Members are identified by name, and older versions
-        // allowed duplicate names.
+        // Remove the Raft member with this host's name even if the host record does not list it as a member
+        // yet, unless another host has the same name (older versions allowed that).
         let is_name_shared = state
             .hosts
             .values()
@@ -154,7 +155,8 @@ impl Cluster {
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            // Skipped when forced: a forced leave ignores errors, so failing here would bypass the voter handover.
+            // Skip the disk space check in a forced leave: it ignores errors, so returning early here would
+            // leave without handing this host's Raft vote to another member.
             if !force {
                 self.dir.check_space()?;
             }
@@ -167,15 +169,16 @@ impl Cluster {
         }
         let is_last = is_alone(&state);
         self.stop_agents().await;
-        // A move may have started during the member removal. After a partition, the view may be older than
-        // the quorum read.
+        // A container may have started moving while the member was being removed, so check again. Use the
+        // newer of the cached state and the quorum read, because the cache can lag after a partition.
         let view = joined.store.snapshot();
         let latest: &State = if view.index > state.index { &view } else { &state };
         if !force && let Err(error) = check_no_move(latest, &own.id) {
             self.restart_agents(joined);
             return Err(error);
         }
-        // Remove these containers while this host still holds its lease, so that no other host starts them first.
+        // Remove local containers that belong to other hosts while this host still holds its lease, so that
+        // they are gone before another host starts them.
         if let Err(error) = joined.remove_foreign_containers(latest).await {
             tracing::warn!(reason = %error, "cannot remove a container that belongs to another host");
         }
@@ -226,8 +229,8 @@ impl JoinedHost {
         retry(|| delete_host(&self.store.client, &self.identity.id, keeps)).await
     }
 
-    /// Removes containers that would otherwise run twice: all those on a cloned host, staged ones that
-    /// another host still owns, and evicted ones.
+    /// Removes local containers that would otherwise run on two hosts: all of them if this machine is a
+    /// clone, those created for an unfinished move to this host, and those evicted from it.
     async fn remove_foreign_containers(&self, view: &State) -> Result<(), ClusterError> {
         for id in self.agent.records.ids() {
             let Some(record) = self.agent.records.get(&id) else {
@@ -248,7 +251,8 @@ impl JoinedHost {
     }
 }
 
-/// In the middle of a move a container may be stopped on one host and not yet started on the other.
+/// Fails if a container is moving to or from this host, because it may be stopped on one host and not yet
+/// started on the other.
 fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
     let is_moving = |container: &&Container| {
         container.is_moving() && [container.host(), container.instance_host()].contains(&Some(own))
@@ -298,7 +302,7 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     let state = QuorumView::read(store).await?;
     let containers = state.containers.iter();
     let kept = containers.filter(|(id, container)| {
-        // In a planned move the old host still has the container.
+        // While a container is being handed over to another host, it still belongs to the old host.
         let owner = if container.is_handing_over() {
             container.instance_host()
         } else {

@@ -44,7 +44,7 @@ pub(super) struct LocalKeys {
 }
 
 impl LocalKeys {
-    /// False if the join request drops all local keys.
+    /// Whether the standalone store's keys must be read before joining. False if the join request discards them all.
     pub(super) fn must_read(request: &JoinRequest) -> bool {
         request.keep_keys || !request.drop_keys
     }
@@ -127,14 +127,16 @@ where
     }
 }
 
-/// Returns false if the entry has expired or its key exists. `needs_ttl` means that its expiring parent
-/// directory was not copied.
+/// Copies a v2 entry to the cluster's store. Returns false if it has expired or the key exists. Set
+/// `needs_ttl` if its expiring parent directory was not copied, so that the entry gets the remaining TTL
+/// itself.
 async fn copy_v2(store: EtcdClient, Entry { node, deadline }: Entry, needs_ttl: bool) -> Result<bool, ClusterError> {
     let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     if remaining == Some(Duration::ZERO) {
         return Ok(false);
     }
-    // Under a copied directory an entry keeps only its own TTL, because a client may refresh the directory.
+    // If the parent directory was copied with its TTL, do not also put that TTL on the entry, because a
+    // client may extend the directory's TTL.
     let own = node.ttl.filter(|_| !needs_ttl).map(|ttl| ttl.max(1).cast_unsigned());
     let inherited = remaining.filter(|_| needs_ttl).map(|left| left.as_secs() + 1);
     let options = SetOptions {

@@ -35,7 +35,8 @@ enum AddressState {
     Unchanged,
     /// No interface has the address any more, and there is no other route to the peers.
     Lost,
-    /// The address tracks the route to the peers, because the first route to come back may be temporary.
+    /// The advertised address was lost and now follows the source address of the route to the peers. It keeps
+    /// being rechecked, because the first route to come back may be temporary.
     TrackingRoute,
 }
 
@@ -48,7 +49,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         sleep(DEBOUNCE).await;
         let Some(cluster) = cluster.upgrade() else { return };
         if is_duplicate(&joined).await {
-            // Spawned, because becoming a duplicate aborts this task.
+            // Run `become_duplicate` in its own task, because it aborts this maintenance task.
             tokio::spawn(cluster.become_duplicate(joined.identity.local_config()));
             return;
         }
@@ -67,7 +68,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     }
 }
 
-/// Checked before advertising a new address: if this host is a clone, the original may still be at the recorded one.
+/// Whether this machine is a clone whose original still responds at the recorded address. Checked before
+/// advertising a new address.
 async fn is_duplicate(joined: &JoinedHost) -> bool {
     let recorded = joined
         .store

@@ -1,4 +1,4 @@
-//! Promotes this host from gateway to store member, and demotes it again.
+//! Promotes this host from gateway (a proxy to the store) to Raft member of the store, and demotes it again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +49,8 @@ fn peer_url(own: &LocalHostConfig) -> String {
     format!("https://{}", host_port(&own.address, own.peer_port))
 }
 
-/// Removes member entries left by these gateways' incomplete promotions. Each would occupy a member slot.
+/// Removes Raft member entries left behind when the promotion of one of these non-member hosts was
+/// interrupted. Each entry would count towards the member limit.
 pub(super) async fn remove_incomplete_members(
     joined: &JoinedHost,
     gateways: &[&HostDocument],
@@ -198,7 +199,7 @@ impl Cluster {
                 };
                 others.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
             } else if member.name.is_empty() {
-                // An earlier attempt was interrupted.
+                // An earlier, interrupted promotion already added this host to the member list.
                 is_added = true;
             } else {
                 joined
@@ -266,7 +267,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Demotes this host to gateway if its member was replaced or has lost its data.
+    /// Demotes this host to gateway (store proxy) if its Raft member was replaced or has lost its data.
     pub(super) async fn demote_if_needed(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         if self.store_control.is_data_missing() {
             // The member has lost its Raft votes, so it must not rejoin under the same ID.
@@ -279,7 +280,7 @@ impl Cluster {
         self.become_gateway(joined).await
     }
 
-    /// Stops the member of this host, which was removed from the store, and starts a relay.
+    /// Stops this host's Raft member after its removal from the cluster, and starts a proxy to the remaining members.
     pub(super) async fn become_gateway(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         // The relay needs the current member list: a member may have just joined or changed address.
         self.refresh_members(joined)?;

@@ -1,8 +1,8 @@
 //! Renews the host certificate and the cluster's CA certificate, before or after they expire.
 //!
-//! The store needs valid certificates to reach quorum, so [`renew`] does not use it: a member signs its own
-//! certificate and a gateway asks a member. Join tokens pin the CA certificate, so all hosts then adopt the
-//! one in the store.
+//! The store needs valid certificates to reach a quorum, so renewing a host certificate must work without it:
+//! a store member signs its own, and any other host asks a member. A renewed CA certificate is shared through
+//! the store, because join tokens contain its fingerprint and all hosts must use the same one.
 
 use std::time::Duration;
 

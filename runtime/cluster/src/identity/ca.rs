@@ -51,8 +51,8 @@ pub(crate) fn generate_ca() -> Result<CaKeyPair, ClusterError> {
 fn self_sign(key: &KeyPair) -> Result<CaKeyPair, ClusterError> {
     let mut params = CertificateParams::default();
     set_validity(&mut params, CA_CERT_VALIDITY);
-    // A fixed early start date covers certificates signed before a renewal, and keeps a member whose clock is
-    // years ahead from locking hosts out.
+    // Give the CA certificate a fixed, early start date. It then also covers host certificates signed before
+    // it was renewed, and is valid everywhere even if the issuing member's clock is years ahead.
     params.not_before = date_time_ymd(2000, 1, 1);
     params.distinguished_name.push(DnType::CommonName, "berth cluster");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

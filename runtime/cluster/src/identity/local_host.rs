@@ -43,7 +43,8 @@ pub struct LocalHostConfig {
     /// The operator set the address explicitly. Otherwise it tracks the interface's address.
     #[serde(default, rename = "is_told")]
     pub is_fixed: bool,
-    /// The host runs a store member rather than a gateway.
+    /// Whether this host runs a Raft member of the store. Otherwise it is a gateway, which proxies requests
+    /// to the members.
     pub is_member: bool,
     /// The secret that all hosts of the cluster share.
     pub key: String,

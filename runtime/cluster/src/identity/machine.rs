@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 
-/// Host names are used in URLs and certificates.
+/// Maximum length of a host name, limited because it is used in URLs and certificates.
 const MAX_NAME_BYTES: usize = 63;
 
 /// Builds this machine's host record. The name is for display and may not be unique yet.
@@ -35,13 +35,14 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
         memory: meminfo_bytes("MemTotal:"),
         is_member: false,
         since: now(),
-        // Set already at admission, because backups are not encrypted while any host lacks this capability.
+        // Advertise support for cluster secrets as soon as the host joins, because backups are left
+        // unencrypted while any host lacks it.
         facts: [(SECRETS_FACT.to_owned(), "1".to_owned())].into(),
         ..HostDocument::default()
     }
 }
 
-/// Seconds since 1970.
+/// The current Unix time in seconds.
 pub(crate) fn now() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)

@@ -19,7 +19,7 @@ pub(crate) const MAX_ADDRESSES: usize = 3;
 pub(crate) struct JoinToken {
     /// SHA-256 of the cluster's CA certificate.
     pub(crate) fingerprint: [u8; FINGERPRINT_BYTES],
-    /// Authorizes joins until it is rotated or expires.
+    /// Secret that authorizes hosts to join, until it is rotated or expires.
     pub(crate) secret: String,
     /// `HOST:PORT` of members that can admit new hosts.
     pub(crate) addresses: Vec<String>,

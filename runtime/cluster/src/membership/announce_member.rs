@@ -1,5 +1,6 @@
-//! Members announce their address to lost hosts. Gateways learn addresses from the store, so they could not
-//! otherwise reconnect after all members changed address.
+//! Store members periodically send their address to hosts whose lease has expired. Non-member hosts normally
+//! learn member addresses from the store, so they could not otherwise reconnect after all members changed
+//! address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use crate::state::view::host_port;
 use crate::transport::http::post_json;
 use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport, is_host};
 
-/// Interval between announcements.
+/// How often a store member sends its address to hosts whose lease has expired.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, transport: Arc<PeerTransport>) {
@@ -32,7 +33,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, trans
                     .dial(&host_port(&host.address, host.port), PeerService::Joining)
                     .await;
                 if let Some(stream) = stream.ok().filter(|stream| is_host(stream, &host.id)) {
-                    // An older version refuses the request.
+                    // Ignore errors: hosts running an older Berth version reject this address announcement.
                     drop(post_json::<()>(stream, MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
                 }
             });

@@ -23,8 +23,8 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
         agent.fetching.failures.subscribe(),
         agent.engines.unreachable.subscribe(),
     );
-    // The last value written, which the view may not show yet. A repeated failure has a new expiry time, so
-    // it is written again.
+    // The fault report last written to the store, which the cached cluster state may not show yet. A failure
+    // that recurs has a new expiry time, so it differs and is written again.
     let mut written = (BTreeMap::new(), BTreeSet::new());
     loop {
         agent
@@ -66,7 +66,7 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
             hosts.retain(|host| view.is_ready(host));
             hosts.len() != before
         });
-        // Restoring a backup can bring back old faults.
+        // Also wake up if the stored fault report is replaced, because restoring a backup can bring back old faults.
         let index = stored.map(|stored| stored.index);
         let replaced = agent.store.wait_for_view(Duration::MAX, |view| {
             let now = view.faults.get(&agent.identity.id)?;

@@ -19,11 +19,12 @@ use crate::transport::relay::Upstreams;
 /// Lease TTL: a host is lost after this long without a heartbeat. One is sent every
 /// [`LEASE_HEARTBEAT_INTERVAL`], so two may be missed.
 const LEASE_TTL_SECS: u64 = 3 * LEASE_HEARTBEAT_INTERVAL.as_secs();
-/// A lease renewal slower than this makes a gateway probe for a better member.
+/// If a lease renewal takes longer than this, a host that proxies to the store looks for a healthier store member.
 const SLOW_RENEWAL_THRESHOLD: Duration = Duration::from_millis(700);
 /// Lease TTL after the daemon exits and leaves its containers running.
 const SHUTDOWN_LEASE_TTL_SECS: u64 = 60;
-/// Two foreign writes to the lease within this window indicate a cloned host. A single one may be a backup restore.
+/// If another process overwrites this host's lease twice within this window, a clone of the host is running.
+/// A single overwrite may just be a backup restore.
 const DUPLICATE_DETECTION_WINDOW: Duration = Duration::from_secs(30);
 /// Delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -129,7 +130,8 @@ impl Heartbeat {
             .set(&key("leases", &self.agent.identity.id), AWAY, &options)
             .await
         {
-            // Use the normal TTL for fencing, because the next daemon may shorten the lease again.
+            // Compute the containers' kill deadlines (fencing) from the normal lease TTL, not the extended
+            // one, because the restarted daemon may shorten the lease again.
             Ok(response) => {
                 self.agent
                     .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)

@@ -26,7 +26,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Every host receives every status, so load is reported only when it changes by this much, both absolutely
 /// and relatively.
 const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
-/// Free memory is reported when it changes by total memory divided by this.
+/// Free memory is reported again once it has changed by 1/N of total memory, where N is this value.
 const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
 /// Maximum status size. The store accepts 1.5 MB, including form encoding overhead.
 const MAX_STATUS_BYTES: usize = 1 << 20;
@@ -41,7 +41,9 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
         }
         let is_due = due <= Instant::now();
         let reporting = async {
-            // A record is written before its container is created, and removed after it.
+            // Read the agent's records both before and after listing containers. A record is written before
+            // its container is created and removed after it, so this catches containers created or removed
+            // during the listing.
             let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
             let containers = containers(&agent).await?;
             placed.extend(agent.records.ids());
@@ -54,7 +56,8 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             };
             let is_reported = reported.as_ref().is_some_and(|reported: &HostStatus| {
                 let is_same = reported.containers == status.containers && reported.inventory == status.inventory;
-                // A restored backup has an older status, or none.
+                // Check that the store still has the last reported status: after a backup restore it has an
+                // older one, or none.
                 let is_stored = || {
                     agent
                         .store

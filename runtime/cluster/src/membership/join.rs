@@ -123,7 +123,7 @@ pub(crate) async fn send_join_request(
 /// Sends the challenge to every caller, so that the admitting host can verify that it reached this host.
 pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
     while let Ok((mut stream, _)) = listener.accept().await {
-        // A caller that does not read is not the admitting host.
+        // Ignore write errors: a peer that does not read the challenge is not the host handling the join.
         drop(stream.write_all(password.as_bytes()).await);
     }
 }

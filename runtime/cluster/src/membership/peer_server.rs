@@ -209,7 +209,8 @@ impl PeerServer {
         let address = (*self.member.borrow()).ok_or(io::ErrorKind::NotConnected)?;
         let mut first = Vec::new();
         if !self.store.snapshot().is_synced {
-            // Gateways may still do stale reads from a member that restarted without a quorum.
+            // A member that restarted without a quorum cannot confirm that the caller is still in the
+            // cluster, but still serves it non-quorum reads.
             let request = match request {
                 Some(request) => request,
                 None => FirstRequest::read(caller).await?,
@@ -311,7 +312,8 @@ impl PeerServer {
                 }
                 json(&is_other)
             }
-            // Allowed before the view has synced, because a gateway needs this address to reach a quorum at all.
+            // Accept a member's address announcement even before the cluster state is loaded, because this
+            // host may need that address to reach the store at all.
             (MEMBER_PATH, Some((host, true)))
                 if !self.store.snapshot().is_synced || self.store.has_host(host).await? =>
             {
@@ -322,7 +324,7 @@ impl PeerServer {
             }
             (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);
-                // Spawned so that a client disconnect does not cancel the step.
+                // Run the CA rotation step in its own task, so that a client disconnect does not cancel it.
                 let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
                 json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
             }

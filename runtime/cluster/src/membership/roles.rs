@@ -1,4 +1,5 @@
-//! Decides which hosts are store members and which are gateways, and defines the interface for switching roles.
+//! Decides which hosts run a Raft member of the store and which only proxy to it (gateways), and defines the
+//! interface for switching roles.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -34,13 +35,14 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Fails if the store belongs to a cluster configured by command-line flags.
     fn check_role_change(&self) -> Result<(), ClusterError>;
 
-    /// Checks that a gateway could serve clients with the store's current settings.
+    /// Checks that the local store's flags are also supported by the proxy that replaces it on a non-member
+    /// host (gateway).
     ///
     /// # Errors
     /// The error lists the flags that a gateway does not support.
     fn check_gateway(&self) -> Result<(), ClusterError>;
 
-    /// `--host-whitelist`, for a gateway.
+    /// The `Host` header filter from `--host-whitelist`, for the store proxy on a non-member host.
     ///
     /// # Errors
     /// Fails if the flags cannot be parsed.
@@ -54,7 +56,8 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Returns their URLs.
     fn isolate(&self) -> ClusterFuture<'_, String>;
 
-    /// Archives the data saved by an earlier join, so that a later `leave` does not restore it by mistake.
+    /// Archives the standalone store data that an earlier join set aside, so that a later `berth leave` does
+    /// not restore it by mistake.
     ///
     /// # Errors
     /// Fails if the directory cannot be renamed.
@@ -99,13 +102,13 @@ pub struct ClusterRegistration {
 /// The role of a host's local store.
 #[derive(Debug, Clone)]
 pub enum StoreRole {
-    /// Standalone, with its current data.
+    /// The store runs as a single node outside any cluster and keeps its current data.
     Standalone,
     /// Standalone, with the data from before the host joined. Member data is archived.
     Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
-    /// No store runs, leaving the client ports free for a gateway's relay.
+    /// No local store runs, so that a proxy to the cluster's store can use the client ports.
     Stopped,
     /// Stopped after removal as a member: the member data is archived and the pre-join data restored.
     Removed,
@@ -149,7 +152,7 @@ pub(crate) fn missing_member_count(view: &View, members: usize) -> usize {
     target_member_count(view.hosts.len()).saturating_sub(members)
 }
 
-/// A gateway's failed attempt to become a member.
+/// A failed attempt to promote this host from store proxy (gateway) to Raft member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FailedPromotion {
     at: Instant,
@@ -157,7 +160,8 @@ pub(crate) struct FailedPromotion {
 }
 
 impl FailedPromotion {
-    /// The backoff doubles, because each attempt may interrupt the gateway's clients.
+    /// Records a failed promotion to store member. The backoff doubles each time, because each attempt may
+    /// interrupt this host's store clients.
     pub(crate) fn with_next_backoff(last: Option<Self>) -> Self {
         let backoff = last.map_or(INITIAL_BACKOFF, |last| (last.backoff * 2).min(MAX_BACKOFF));
         Self {
@@ -175,8 +179,8 @@ fn has_failed_promotion(view: &View, host: &str) -> bool {
     view.faults.get(host).is_some_and(|faults| faults.has_failed_as_member)
 }
 
-/// Whether this gateway should become a member. The oldest hosts go first; those that failed before all retry
-/// while there are too few other candidates.
+/// Whether this non-member host should become a store member. The hosts that joined first are preferred.
+/// Hosts whose promotion failed before retry only if there are too few other candidates.
 pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     let members = view.hosts.values().filter(|host| host.is_member).count();
     let vacancies = missing_member_count(view, members);
@@ -191,7 +195,8 @@ pub(crate) fn should_be_member(view: &View, own: &str) -> bool {
     next.iter().take(vacancies).any(|(.., id)| *id == own)
 }
 
-/// The lost members that this host may replace. Empty unless it is the oldest gateway.
+/// The failed store members that this host may replace. Empty unless it is first in line for promotion among
+/// the non-member hosts.
 pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a HostDocument> {
     let gateways = view
         .hosts

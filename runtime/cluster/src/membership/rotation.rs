@@ -87,7 +87,7 @@ impl Rotation {
         Ok(())
     }
 
-    /// If two rotations run concurrently, the later one wins.
+    /// Fails if a newer CA rotation has started: when two run concurrently, the later one wins.
     async fn check_is_latest(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let quorum = GetOptions {
             quorum: true,

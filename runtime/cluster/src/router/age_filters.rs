@@ -12,7 +12,8 @@ use time::format_description::well_known::Rfc3339;
 use super::Router;
 use crate::error::ClusterError;
 
-/// A creation time, and the ordering that a listed container must have relative to it.
+/// A `since` or `before` filter: a reference creation time, and whether listed containers must be newer or
+/// older than it.
 pub(super) type AgeFilter = (OffsetDateTime, Ordering);
 
 impl Router {
@@ -50,7 +51,8 @@ impl Router {
                     let created = self.creation_time(host, row["Id"].as_str().unwrap_or_default()).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
-                // The store has no creation time for a container that no engine has listed.
+                // Exclude containers with an unknown creation time (0), which are those in the store that no
+                // engine has listed yet.
                 if order != *wanted || row["Created"] == 0 {
                     continue 'rows;
                 }

@@ -26,7 +26,8 @@ use crate::transport::http::BufferedResponse;
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How long to wait for the store to record a command. Long enough for a leader election.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the container's host has to report a change, before this host records or repeats it.
+/// How long to wait for a container's host to report a command's effect to the store, before this host
+/// records it or repeats the command.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the container is inspected while waiting for its status report.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -63,7 +64,8 @@ impl Router {
         if view.containers.contains_key(id) {
             return is_recorded || !is_stray(&view, host, id);
         }
-        // The container may be newer than the local view.
+        // An unknown container on another host may be a cluster container that the cached cluster state does
+        // not show yet.
         let is_unknown = view.containers_listed_on(host).all(|entry| entry.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
@@ -79,7 +81,8 @@ impl Router {
         ))
     }
 
-    /// Waits until the view is current for a container. If that has lost its name, a later write may have given the name to another.
+    /// Waits until the cached cluster state is up to date for this container. If the container no longer has
+    /// the requested name, catches up further, since another container may have taken the name.
     async fn catch_up(&self, reference: &str, id: &str) {
         self.store.catch_up(id).await;
         let has_name = |entry: Container| entry.name() == reference.trim_start_matches('/');
@@ -88,7 +91,8 @@ impl Router {
         }
     }
 
-    /// Fails if the refreshed view shows that the command went to an old container whose name now belongs to another.
+    /// Fails if the refreshed cluster state shows that the command went to an old container whose name now
+    /// belongs to another one.
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
         let has_name =
@@ -101,7 +105,7 @@ impl Router {
         Ok(())
     }
 
-    /// Waits until the store shows the container settled on `host` and `is_done` returns true.
+    /// Waits until the store shows the container on `host`, not moving between hosts, and `is_done` returns true.
     pub(super) async fn until_recorded(
         &self,
         (host, id): (&str, &str),
@@ -140,7 +144,8 @@ impl Router {
                 .await?;
             let has_left = response.status == StatusCode::NOT_FOUND
                 && (deadline.is_some() || self.cluster_container(&id).is_some());
-            // The engine refuses a repeated `kill`.
+            // If an earlier attempt succeeded, a 409 Conflict also means stopped: the engine rejects `kill`
+            // on a stopped container.
             let was_stopped = response.status == StatusCode::NOT_MODIFIED
                 || response.status == StatusCode::CONFLICT && status.is_success();
             if response.status.is_success() {
@@ -216,7 +221,7 @@ impl Router {
         Ok(respond(&response))
     }
 
-    /// `rm --link`.
+    /// Handles `docker rm --link`, which removes a link between containers.
     pub(super) async fn remove_link(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -297,7 +302,8 @@ impl Router {
     /// Removes a container. If it is moving or its host is down, it is removed in the store and its host
     /// cleans up later.
     pub(super) async fn remove(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
-        // A stale view could resolve the name to the wrong container, or to none, which `rm -f` treats as success.
+        // Outdated cached cluster state could resolve the name to the wrong container, or to none, which
+        // `docker rm -f` would treat as success.
         let here = self.engines.local().container(reference).await.ok().flatten();
         let here = here.filter(|here| !is_short_id(reference) || here.name == format!("/{reference}"));
         if here.is_none_or(|here| self.agent.records.get(&here.id).is_some()) {
@@ -332,7 +338,8 @@ impl Router {
                 ));
             }
             if !is_host_down {
-                // Best effort: this only avoids waiting for the container's stop timeout.
+                // Also ask the engine directly to remove the container. Errors are ignored, because this only
+                // avoids waiting for the container's stop timeout.
                 drop(
                     self.engines
                         .send(&host, (Method::DELETE, &target), &Value::Null, RESPONSE_TIMEOUT)
@@ -345,7 +352,7 @@ impl Router {
             .engines
             .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
             .await?;
-        // An earlier attempt may have removed it without being recorded.
+        // Record the removal on 404 too: an earlier attempt may have removed the container without updating the store.
         if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
             return self.record_removal(head, (&host, &id), &response).await;
         }

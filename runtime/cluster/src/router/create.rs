@@ -29,7 +29,8 @@ const MAX_REQUEST_BYTES: usize = 700 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long to wait for a host to pick up the container. Allows for the scheduler and then its chosen host to fail.
+/// How long to wait for a host to accept a new container. Long enough to recover if the scheduler's host
+/// fails and then the chosen host fails too.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the container to be created, which may include fetching a large image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -52,7 +53,8 @@ impl Router {
         let name = head.parameter("name").unwrap_or_default();
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.pin_image(&parsed.config.image).await? else {
-            // The engine could mistake the name of an unreachable host's image for an ID prefix.
+            // Report a missing image here if its name looks like a short ID. The image may be on an
+            // unreachable host, and the local engine could match the name against another image's ID.
             if is_short_id(&parsed.config.image) {
                 return Err(ClusterError::NotFound(format!(
                     "No such image: {}:latest",
@@ -202,7 +204,7 @@ impl Router {
             .containers
             .get(id)
             .and_then(|entry| entry.plan.clone());
-        // The withdrawal is rejected if a host is already creating the container.
+        // Try to cancel the create request. The store rejects this if a host is already creating the container.
         let withdrawn = self.store.write_for_client(&withdraw_request(id)).await;
         if withdrawn == CommitOutcome::Rejected
             && let Some(outcome) = self.store.wait_for_view(CREATE_TIMEOUT, outcome).await
@@ -218,7 +220,8 @@ impl Router {
         )))
     }
 
-    /// Removes local placeholder networks and volumes after they were created on the container's host.
+    /// Removes this host's empty, unused copies of networks and volumes once they have been recreated on the
+    /// new container's host.
     async fn remove_placeholders(&self, request: &Request) {
         for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {

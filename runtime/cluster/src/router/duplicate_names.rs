@@ -13,7 +13,7 @@ use super::find::is_stray;
 use super::merge::HostContainers;
 use crate::state::view::View;
 
-/// Maps each container name in the view to the IDs that use it.
+/// Maps each container name in the cached cluster state to the IDs of the containers that have it.
 fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
     let listed = view.hosts.keys().flat_map(|host| view.containers_listed_on(host));
     let listed = listed.filter_map(|one| Some((one.names.first()?.trim_start_matches('/'), &one.id)));

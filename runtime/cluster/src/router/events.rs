@@ -33,7 +33,7 @@ impl Router {
     /// Streams events until all hosts' streams end, which happens only if the client passed `until`.
     pub(super) async fn events(self: &Arc<Self>, head: &RequestHead, client: &mut UnixStream) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        // Dropping the set closes the streams.
+        // Dropping this `JoinSet` closes the event streams from all hosts.
         let mut streams = JoinSet::new();
         // Let the local engine validate the request, using an `until` in the past so that it returns immediately.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
@@ -89,8 +89,8 @@ impl Router {
         loop {
             let is_first = followed.is_empty();
             for host in self.hosts().into_iter().filter(|host| followed.insert(host.id.clone())) {
-                // A host discovered late must replay the events since the start. A rejoined host has a new ID
-                // and resumes by name.
+                // A host discovered later must replay its events since the request began. Stream positions
+                // are keyed by host name, because a host that rejoins gets a new ID.
                 let since = Arc::clone(
                     positions
                         .entry(host.name.clone())

@@ -37,8 +37,8 @@ pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
         || view.containers.get(id).is_some_and(is_elsewhere) && view.eviction(host, id).is_none() && view.is_ready(host)
 }
 
-/// Whether the host itself reported the container as a stray. This stays valid while the host is down or the
-/// replacement is moving.
+/// Whether the host itself reported the container as a leftover duplicate (stray) of a cluster container on
+/// another host. The report stays valid while the host is down or the real container is moving.
 pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
     view.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
         && view
@@ -47,7 +47,7 @@ pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
             .is_some_and(|entry| entry.instance_host() != Some(host))
 }
 
-/// Result of verifying a container name from the possibly stale view against the engine.
+/// Result of asking an engine to confirm a container name found in the cached, possibly stale, cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameCheck {
     /// The engine confirms the name, or does not respond.
@@ -57,7 +57,7 @@ enum NameCheck {
     Missing,
 }
 
-/// Fails if a reference is the id of both a placed container and a stray copy of it. Lists show both under that id.
+/// Fails if an ID is ambiguous because both a cluster container and a leftover duplicate on another host have it.
 pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), ClusterError> {
     let is_name = view.containers.values().any(|entry| entry.name() == reference);
     let Some((id, placed)) = view
@@ -78,9 +78,9 @@ pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), Cl
     }
 }
 
-/// Picks among the containers that engines report under `name`. `missing` is the view's match that its engine
-/// no longer has (moved, or removed but not recorded); only a new replacement overrides it, never an older
-/// container of the same name.
+/// Chooses among the containers that engines report under `name`. `missing` is the container that has this
+/// name in the cached cluster state but is gone from its host (moved, or removed but not yet recorded). Only
+/// a newer container may be chosen instead of it.
 fn choose_container(
     view: &View,
     name: &str,
@@ -102,7 +102,7 @@ fn choose_container(
 }
 
 impl Router {
-    /// The host of a container, and its id.
+    /// Resolves a container name or ID to its host ID and full container ID.
     pub(super) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let found = self.find_exact(reference).await;
         if is_short_id(reference)
@@ -114,8 +114,9 @@ impl Router {
         found
     }
 
-    /// Resolves a reference without short IDs. Order: local containers that are not superseded, cluster
-    /// containers, other hosts' reported local containers, then a query to each host.
+    /// Resolves a container reference other than a short ID. Searches in order: local containers not replaced
+    /// by an instance on another host, cluster-managed containers, other hosts' status reports, and finally
+    /// each host's engine.
     async fn find_exact(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let target = format!("/containers/{}/json", encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
@@ -147,7 +148,7 @@ impl Router {
         if let Some(found) = choose_container(&view, reference, missing, holders) {
             return Ok(found);
         }
-        // If the view has not synced, no other host was queried.
+        // Do not report "not found" before the cluster state is loaded, because no other host was queried.
         self.store.require_synced()?;
         // Use the engine's error message, which clients match on.
         Err(own
@@ -156,8 +157,8 @@ impl Router {
             .unwrap_or_else(|| ClusterError::NotFound(format!("No such container: {reference}"))))
     }
 
-    /// Looks up a reference in the view. An exact name beats `NAME.HOST` and IDs. `here` is the ID of a
-    /// superseded local instance.
+    /// Looks up a container in the cached cluster state. An exact name takes precedence over `NAME.HOST` and
+    /// IDs. `here` is the ID of a matching local container that an instance on another host has replaced.
     async fn find_in_view(
         &self,
         view: &View,
@@ -199,7 +200,7 @@ impl Router {
         })?;
         let inspected = timeout(CONNECT_TIMEOUT, self.engines.for_host(host).container(name)).await;
         let inspected = inspected.ok()?.ok()??;
-        // The view decides which instance of a cluster container is current.
+        // If a cluster container exists on several hosts, the cached cluster state decides which instance is current.
         let is_elsewhere = view
             .containers
             .get(&inspected.id)
@@ -259,7 +260,8 @@ impl Router {
                     && predicate(entry)
             })
             .filter(|(host, entry)| {
-                // Reports may be stale, so a stray container matches only as `NAME.HOST`.
+                // Hosts' status reports may be stale, so a leftover duplicate of a cluster container matches
+                // only as `NAME.HOST`.
                 let is_stray = reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
                 is_stray
                     || is_reported_stray(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
@@ -269,7 +271,7 @@ impl Router {
         Some((host.id.clone(), container.id.clone()))
     }
 
-    /// The first other host that responds with success.
+    /// Sends a GET for `target` to the other hosts and returns the first that responds with success.
     pub(super) async fn find_other_host(self: &Arc<Self>, target: &str) -> Option<String> {
         let mut responses = self.query_other_hosts(target).await.into_iter();
         let found =

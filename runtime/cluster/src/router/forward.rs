@@ -113,8 +113,9 @@ async fn read_headers(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Res
     Ok(head)
 }
 
-/// Forwards an upgrade response, holding the stream back until the client has read the headers: docker-py
-/// reads ahead and drops output that arrives with them. The engine's own such wait only covers this proxy.
+/// Forwards an HTTP upgrade response, and delays the stream until the client has read the headers, because
+/// docker-py drops output that arrives together with them. The engine has the same delay, but it only sees
+/// this proxy's reads.
 async fn forward_upgrade_response(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
     let head = read_headers(&mut engine).await?;
@@ -152,7 +153,7 @@ mod tests {
         engine.write_all(&[&head[..], b"output"].concat()).await?;
         engine.shutdown().await?;
         tokio::spawn(async move { forward(&mut { near }, Box::new(far), b"request", true).await });
-        // A slow client: the relay has had the time to send everything.
+        // Simulate a slow client, giving the proxy time to send everything that it is willing to.
         client.readable().await?;
         sleep(20 * HEADER_POLL_INTERVAL).await;
         let mut buffer = [0; 512];

@@ -60,8 +60,8 @@ impl Router {
                 Some((host, image))
             })
             .collect();
-        // Remove the current image last, so that the name cannot fall back to an older image that a host
-        // refuses to remove.
+        // The name may refer to different images on different hosts. Remove the newest last, so that the name
+        // cannot end up resolving to an older image whose removal failed.
         let current = holders
             .iter()
             .max_by_key(|(_, image)| last_tag_time(image))
@@ -165,7 +165,7 @@ impl Router {
         self.route_to_host_with_all(head, &images, "push").await
     }
 
-    /// `docker save`.
+    /// Handles `docker save` by routing it to a host that has all the requested images.
     pub(super) async fn save_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
@@ -216,7 +216,7 @@ impl Router {
         )))
     }
 
-    /// See [`crate::Cluster::fetch_image`].
+    /// Copies the named image from another host if needed and returns its ID. See [`crate::Cluster::fetch_image`].
     pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
         let Some((host, image)) = self.current_image(name).await? else {
             return Ok(None);

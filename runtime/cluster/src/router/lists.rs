@@ -58,7 +58,8 @@ fn list_entry_from_store(id: &str, entry: &Container, status: &str) -> Option<Va
     }))
 }
 
-/// List entries for containers that `host` has taken over but not created yet. Their names are still reserved.
+/// Builds list entries for containers that are moving to `host` but have not been created there yet. Their
+/// names are still in use.
 fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
     let rows = view.containers.iter().filter_map(|(id, entry)| {
         entry
@@ -160,7 +161,8 @@ impl Router {
             };
             rows.retain(|row| {
                 let id = row["Id"].as_str().unwrap_or_default();
-                // Do not mistake a move that finished during this request for a stray container.
+                // Check the cluster state from both before and after the query, so that a container that just
+                // moved to another host is not mistaken for a leftover duplicate.
                 let is_stray = response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
                 is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
             });
@@ -345,7 +347,8 @@ impl Router {
         Route::json(&merge::sum_json_objects(documents.collect()))
     }
 
-    /// A prune must name one host, because an object unused there may be the cluster's only copy.
+    /// Routes a prune request. It must name one host, because an object that is unused on a host may be the
+    /// cluster's only copy.
     pub(super) fn prune(&self, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut filters = parse_filters(head);
         let nodes = filters.remove("node").unwrap_or_default();

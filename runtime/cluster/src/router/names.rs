@@ -20,7 +20,7 @@ use crate::transport::http::encode;
 
 /// TTL of a name reservation, in case this host fails during the rename.
 const NAME_CLAIM_TTL_SECS: u64 = 30;
-/// How long to wait for the view to show a removal or rename.
+/// How long to wait for a container removal or rename to appear in the cached cluster state.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn name_in_use_error(name: &str, holder: &str) -> ClusterError {
@@ -98,7 +98,8 @@ impl Router {
         let was_stray = is_stray(&self.store.snapshot(), &host, &id);
         self.reserve_name(name).await?;
         let renamed = async {
-            // The claim has brought the view up to date.
+            // Reserving the name refreshed the cached cluster state, so check that the reference still
+            // resolves to the same container.
             if self.find_container(reference).await?.1 != id {
                 return Err(ClusterError::Conflict(format!(
                     "{reference} now refers to another container: repeat the command"
@@ -117,7 +118,7 @@ impl Router {
             Ok(Route::Respond(response.status, Value::Null))
         };
         let renamed = renamed.await;
-        // The key expires if the store does not respond.
+        // Release the name reservation. If this fails, its key expires by TTL.
         drop(
             self.store
                 .client
@@ -127,7 +128,8 @@ impl Router {
         renamed
     }
 
-    /// Reserves a name briefly, and waits until the view includes all earlier requests.
+    /// Reserves a container name briefly, and waits until the cached cluster state includes all earlier
+    /// create requests.
     async fn reserve_name(&self, name: &str) -> Result<(), ClusterError> {
         let options = SetOptions {
             ttl: Some(NAME_CLAIM_TTL_SECS),
@@ -150,7 +152,8 @@ impl Router {
             Err(error) if error.store_code() == Some(KEY_EXISTS) => {
                 Err(name_in_use_error(name, "that is being renamed"))
             }
-            // `.` and `..` are invalid both as keys and as container names.
+            // The store rejects `.` and `..` as keys. They need no reservation, because they are not valid
+            // container names either.
             Err(error) if error.is_store_refusal() => Ok(()),
             Err(error) => Err(ClusterError::unavailable(format!(
                 "the cluster's store does not respond, so the name cannot be checked: {}. The host's own socket \

@@ -23,7 +23,7 @@ pub(super) fn network_id_in<'a>(inventory: &'a Inventory, name: &str) -> Option<
 }
 
 impl Router {
-    /// `network connect` and `disconnect`.
+    /// Handles `docker network connect` and `docker network disconnect`.
     pub(super) async fn change_network_membership(
         self: &Arc<Self>,
         head: &RequestHead,
@@ -84,7 +84,7 @@ impl Router {
             .await
     }
 
-    /// Rejects a network that exists only on a third host, although `network ls` lists it.
+    /// Rejects a network that `docker network ls` lists but that is neither on this host nor on the container's host.
     async fn check_network_host(
         self: &Arc<Self>,
         network: &str,
@@ -106,8 +106,8 @@ impl Router {
         )))
     }
 
-    /// For an empty Compose network, finds the same-named network that has the project's containers, and its
-    /// host. `compose up` creates such an empty duplicate while that host is unreachable.
+    /// Given an empty Compose network, finds the network of the same name on another host that has the
+    /// project's containers. `compose up` creates such an empty duplicate while that host is unreachable.
     pub(super) async fn find_duplicate_in_use(
         self: &Arc<Self>,
         host: &str,
@@ -165,7 +165,7 @@ impl Router {
             self.require_majority("network", name).await?;
         }
         let holders = self.locate_object(&format!("/networks/{}", encode(name)), has).await?;
-        // A network keeps its id in a move, and the old host may still have its copy.
+        // A network keeps its ID when it moves to another host, and the old host may still have a copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {
             network["Id"]

@@ -20,7 +20,7 @@ use crate::transport::http::encode;
 /// The hosts that have an object, each with its inspect output (null if the host is unreachable).
 pub(super) type ObjectLocations = Vec<(String, Value)>;
 
-/// Warnings and cleanup that result from pinning a request to hosts.
+/// Result of restricting a new container to the hosts that have its dependencies: warnings, and networks to clean up.
 #[derive(Debug, Default)]
 pub(super) struct PinResult {
     /// Warnings for the client.
@@ -89,7 +89,8 @@ impl Router {
         }))
     }
 
-    /// Pins a request to the hosts of the containers, networks, volumes and paths that it uses.
+    /// Restricts a new container's placement to the hosts that have the containers, networks, volumes and
+    /// paths that it uses.
     pub(super) async fn pin_to_dependency_hosts(
         self: &Arc<Self>,
         request: &mut Request,
@@ -143,7 +144,8 @@ impl Router {
             );
         }
         if let Some(description) = host_path(config) {
-            // With a hard placement constraint, the path refers to the selected hosts rather than to this one.
+            // If the container has a hard placement constraint, its host path (such as a bind mount) refers
+            // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request.requirements.bound.get_or_insert_with(|| description.clone());
             let description = format!("{description} of the host that was asked");
@@ -177,13 +179,14 @@ impl Router {
         )
     }
 
-    /// The host that advertises an address, or else this one.
+    /// The ID of the host that advertises this address, or of the local host if none does.
     fn host_with_address(&self, address: &str) -> String {
         let owner = self.hosts().into_iter().find(|host| host.address == address);
         owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone())
     }
 
-    /// Pins a request to a network's host. Returns the ID of an empty local duplicate that was skipped.
+    /// Restricts a new container's placement to the host that has its network. If an empty local network of
+    /// the same name was passed over, returns its ID.
     async fn pin_network(
         self: &Arc<Self>,
         request: &mut Request,
@@ -257,7 +260,8 @@ pub(super) fn add_pin(
     if matches!(tie, LocalResource::Network(_) | LocalResource::Container(_))
         && !request.requirements.ties.insert(tie.clone())
     {
-        // A move needs every reference to a container.
+        // Keep each distinct reference to the same container, because all must be updated when the new
+        // container moves to another host.
         if matches!(tie, LocalResource::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
             return;
         }

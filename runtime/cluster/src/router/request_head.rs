@@ -24,7 +24,7 @@ const CHARS_TO_ESCAPE: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b
 #[derive(Debug, Clone)]
 pub(super) struct RequestHead {
     pub(super) method: String,
-    /// Path and query.
+    /// The request's URL path and query string.
     pub(super) target: String,
     headers: Vec<(String, Vec<u8>)>,
     /// Bytes already received after the headers.

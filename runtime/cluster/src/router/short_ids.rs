@@ -20,10 +20,12 @@ pub(super) fn is_short_id(reference: &str) -> bool {
     (1..UNIQUE_ID_PREFIX_LEN).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns a host's object IDs that only the store can supply. The flag says whether the host is unreachable.
+/// A function that reads from the cached cluster state the object IDs that a host's engine cannot report. The
+/// `bool` says whether the host is unreachable.
 type StoredIds = fn(&View, &str, bool) -> Vec<String>;
 
-/// A cluster container may exist on no engine while it moves.
+/// A host's container IDs according to the store. Needed because a container that is moving between hosts may
+/// exist on no engine.
 fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
     let listed = view
         .containers_listed_on(host)

@@ -1,4 +1,5 @@
-//! Compose copies inline configs and secrets into a container before it starts it. The store keeps them for later instances.
+//! Compose copies inline configs and secrets into a container before starting it. These uploads are saved in
+//! the store, so that they can be repeated when the container is recreated on another host.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ fn remaining_bytes(container: &Container) -> Option<usize> {
 }
 
 impl Router {
-    /// `PUT /containers/ID/archive`.
+    /// Handles a file upload into a container (`PUT /containers/ID/archive`).
     pub(super) async fn upload(
         self: &Arc<Self>,
         head: &mut RequestHead,

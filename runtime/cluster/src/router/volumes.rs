@@ -44,7 +44,7 @@ enum VolumeLocation {
     /// The volume exists only locally, with no data, options or containers, so it can move to its first
     /// container's host.
     Placeholder(Value),
-    /// The name resolves to the first of these hosts.
+    /// The hosts that have a volume of this name. The first one's volume is used.
     Hosts(ObjectLocations),
 }
 
@@ -60,7 +60,8 @@ impl Router {
             self.store.until_synced().await;
             self.store.require_synced()?;
         }
-        // Use one view snapshot for both lookups, so that no host is missed if it becomes lost in between.
+        // Use the same snapshot of the cluster state to search live hosts and lost hosts, so that a host that
+        // fails in between is not missed.
         let view = self.store.snapshot();
         let others = self.locate_on_other_hosts(&view, &path, |inventory| inventory.volumes.contains(name));
         let mut others = self.rank_duplicates(name, others.await).await;
@@ -328,7 +329,7 @@ impl Router {
         Some(host.id.clone())
     }
 
-    /// Removes a local placeholder volume after its container was created on another host.
+    /// Removes an empty, unused local volume after the container that needs it was created on another host.
     pub(super) async fn remove_placeholder(&self, name: &str) {
         if let Ok(Some(volume)) = self.engines.local().volume(name).await
             && self.is_placeholder(name, &volume).await == Ok(true)

@@ -11,15 +11,15 @@ use berth_wire::transaction::Transaction;
 use super::ClusterStore;
 use crate::error::ClusterError;
 
-/// How long the view may take to show a write of this host.
+/// How long to wait for this host's own write to appear in its cached cluster state.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommitOutcome {
-    /// Committed, and visible in the local view.
+    /// The transaction was committed and is visible in the cached cluster state.
     Applied,
-    /// A condition failed, so it will never be applied.
+    /// One of the transaction's conditions failed, so it will never be applied.
     Rejected,
     /// The transaction may or may not have been committed.
     Unknown,
@@ -30,7 +30,8 @@ pub(crate) fn is_conflict(error: &SdkError) -> bool {
     matches!(error.store_code(), Some(COMPARE_FAILED | KEY_NOT_FOUND | KEY_EXISTS))
 }
 
-/// The error for a client whose write has an unknown outcome. A leader without a majority keeps the write in its log.
+/// The error for a write with an unknown outcome: a Raft leader without a quorum keeps the write in its log
+/// and may commit it later.
 pub(crate) fn unconfirmed_write_error() -> ClusterError {
     ClusterError::unavailable(
         "the cluster's store has not confirmed the change, which may still take effect when a majority is back: berth hosts \

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 /// Delay after a store error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A watch that is idle for this long is reopened, because the member behind a gateway may have died.
+/// A watch that is idle for this long is reopened, because the store member behind the local proxy may have died.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This host's cached cluster state.
@@ -114,7 +114,8 @@ impl View {
         HostRow {
             host: host.clone(),
             is_own: host.id == own,
-            // The view may still have the lease that this host left when it stopped.
+            // Show this host as down only if its lease has expired: just after a restart, the cached state
+            // may still hold the lease that it wrote at shutdown.
             silent: self
                 .down_for(&host.id)
                 .filter(|_| host.id != own || self.is_lost(own))
@@ -182,9 +183,10 @@ async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
 #[derive(Debug)]
 pub(crate) struct QuorumView {
     view: View,
-    /// The index of [`keys::membership`], if that key exists.
+    /// The store index of the [`keys::membership`] key, if it exists. Used to detect that a host has joined
+    /// since the read.
     membership: Option<u64>,
-    /// Whether [`keys::next_ca`] exists.
+    /// Whether a CA rotation is in progress, that is, the [`keys::next_ca`] key exists.
     pub(crate) is_rotating_ca: bool,
 }
 
@@ -197,7 +199,7 @@ impl Deref for QuorumView {
 }
 
 impl QuorumView {
-    /// Makes a quorum read.
+    /// Loads the cluster state with a quorum read.
     pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
         let (listing, index) = list(store).await.map_err(Failures::into_error)?;
         let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
@@ -250,7 +252,8 @@ pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<Vi
                         Arc::make_mut(view).apply(&node.key, value.as_deref(), node.modified_index)
                     });
                 }
-                // Reload: the store may have been restored in the meantime and reached the old index again.
+                // Reload the whole state after an interrupted watch: the store may have been restored from a
+                // backup and reached the same index with different data.
                 Ok(EventOrGap::Resumed | EventOrGap::Gap(_)) => break,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }

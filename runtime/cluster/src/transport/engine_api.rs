@@ -47,7 +47,7 @@ impl Engines {
 }
 
 impl Engine<'_> {
-    /// None if the engine has no such object.
+    /// Sends a GET and parses the JSON response. Returns `None` on 404.
     async fn get<T: DeserializeOwned>(self, target: &str) -> Result<Option<T>, ClusterError> {
         let response = self.engines.get(self.host, target, RESPONSE_TIMEOUT).await?;
         if response.status == StatusCode::NOT_FOUND {
@@ -68,7 +68,7 @@ impl Engine<'_> {
         response.error_for_status()
     }
 
-    /// Succeeds even if the object is already gone.
+    /// Sends a DELETE. Succeeds even if the object is already gone.
     async fn delete(self, target: &str) -> Result<(), ClusterError> {
         let response = self
             .engines
@@ -95,7 +95,7 @@ impl Engine<'_> {
         self.get(&format!("/containers/{}/json", encode(reference))).await
     }
 
-    /// Returns the engine's warnings.
+    /// Creates a container and returns the engine's warnings.
     pub(crate) async fn create_container(
         self,
         options: &CreateOptions<'_>,

@@ -57,13 +57,14 @@ pub(crate) async fn keep_connections_warm(engines: Arc<Engines>) {
         engines.pool.client_connected.notified().await;
         let until = Instant::now() + KEEP_WARM_DURATION;
         sleep(WARM_UP_DELAY).await;
-        // Clients that connect meanwhile leave a notification pending, which starts another full period.
+        // If another client connects during this loop, its notification stays pending and keeps the host
+        // connections open for another full period.
         while Instant::now() < until {
             let next = Instant::now() + KEEP_ALIVE_INTERVAL;
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
             for id in ids {
                 if engines.view.borrow().is_ready(&id) {
-                    // A failure is reported by the next request that needs the host.
+                    // Ignore a failed ping: the next request that needs this host reports the error.
                     drop(timeout(CONNECT_TIMEOUT, engines.get(&id, "/_ping", CONNECT_TIMEOUT)).await);
                 }
             }
@@ -82,7 +83,7 @@ pub(crate) struct Engines {
     transport: Arc<PeerTransport>,
     view: watch::Receiver<Arc<View>>,
     pub(crate) pool: EnginePool,
-    /// Hosts that held their lease when the last connection attempt to them failed.
+    /// Hosts that were alive (held their lease) when the last connection attempt to them failed.
     pub(crate) unreachable: watch::Sender<BTreeSet<String>>,
 }
 

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::error::ClusterError;
 use crate::transport::tls::Duplex;
 
-/// Enough for a list of some ten thousand containers.
+/// Maximum size of a buffered response, enough for a list of some ten thousand containers.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A response with its whole body.

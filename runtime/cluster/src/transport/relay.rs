@@ -1,4 +1,4 @@
-//! The keys API on a gateway: each connection is forwarded to a member of the store.
+//! The store proxy of a host that is not a Raft member (a gateway): forwards each etcd client connection to a member.
 //!
 //! The gateway uses one member at a time. Its own lease renewals take the same path, so a partitioned or dead
 //! member is noticed within one heartbeat. All members are then probed; if another is healthier, connections
@@ -48,7 +48,7 @@ impl std::fmt::Debug for HostFilter {
     }
 }
 
-/// The members that a gateway can use.
+/// The store members that this host's proxy can forward to.
 #[derive(Debug)]
 pub(crate) struct Upstreams {
     transport: Arc<PeerTransport>,
@@ -61,7 +61,7 @@ pub(crate) struct Upstreams {
     pub(crate) announced: watch::Sender<Option<(String, String)>>,
     /// The member in use; empty before the first connection.
     current: watch::Sender<String>,
-    /// Random start index, to spread gateways across members.
+    /// Random index of the first member to try, so that different hosts' proxies spread across the members.
     offset: usize,
     /// Notified when a request to the store has failed or is slow.
     pub(crate) probe_requested: Notify,
@@ -76,7 +76,7 @@ enum Health {
 }
 
 impl Relay {
-    /// Listens on the addresses.
+    /// Starts the store proxy on the given listen addresses.
     pub(crate) async fn start(addresses: &[SocketAddr], upstreams: &Arc<Upstreams>) -> Result<Self, ClusterError> {
         let mut listeners = Vec::new();
         for address in addresses {
@@ -204,7 +204,8 @@ impl Upstreams {
             enable_fast_keepalive(member.get_ref().0)?;
             member.write_all(&first).await?;
             member.flush().await?;
-            // Do not notify on the initial choice, which would close connections.
+            // Record the first member chosen without notifying watchers, because a notification makes them
+            // close their connections.
             self.current.send_if_modified(|current| {
                 if current.is_empty() {
                     current.clone_from(&address);

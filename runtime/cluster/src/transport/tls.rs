@@ -43,7 +43,7 @@ pub(crate) enum PeerService {
     Joining,
     /// The engine's API.
     Engine,
-    /// The keys API.
+    /// The store's etcd client API.
     Store,
 }
 

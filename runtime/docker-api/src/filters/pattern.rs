@@ -3,7 +3,7 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// A longer pattern is invalid and matches nothing.
+/// Maximum length of a filter regex. A longer one is invalid and matches nothing.
 const MAX_PATTERN_BYTES: usize = 256;
 
 /// Regex nesting limit: 16 nested groups of four levels each (group, repetition, alternation, concatenation).
@@ -23,7 +23,7 @@ impl Pattern {
             return None;
         }
         let mut builder = RegexBuilder::new(text);
-        // Names are ASCII.
+        // Disable Unicode support, because the names being matched are ASCII.
         builder
             .unicode(false)
             .nest_limit(MAX_NESTING_DEPTH)

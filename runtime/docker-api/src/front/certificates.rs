@@ -64,7 +64,7 @@ async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<Stamp>) -> Resu
             *last_stamps = stamps;
             read.transpose()
         }
-        // The engine is shutting down.
+        // The blocking task was cancelled because the engine is shutting down.
         Err(_) => Ok(None),
     }
 }

@@ -21,15 +21,15 @@ pub(super) const MAX_SETTINGS_BYTES: usize = 32 * 1024;
 /// Maximum size of any other control message.
 const MAX_MESSAGE_BYTES: usize = 64;
 
-/// A new request. Carries the request's stream socket.
+/// Control message for a new API request. It carries the socket on which the request is streamed.
 pub(super) const REQUEST: &[u8] = b"request";
 /// The front process has dropped its privileges and accepts connections.
 pub(super) const READY: &[u8] = b"ready";
-/// New TLS files. Carries a stream socket with their contents.
+/// Control message for new TLS files. It carries a socket from which their contents are read.
 pub(super) const TLS_FILES_MESSAGE: &[u8] = b"keys";
-/// The Unix socket was deleted. Carries a replacement listener.
+/// Control message sent after the API's Unix socket file was deleted. It carries a replacement listener.
 pub(super) const NEW_LISTENER_MESSAGE: &[u8] = b"socket";
-/// The engine is shutting down.
+/// Control message that tells the front process to stop, because the engine is shutting down.
 pub(super) const STOP: &[u8] = b"stop";
 
 /// Creates the control socket pair, with close-on-exec set.

@@ -174,7 +174,7 @@ async fn read_until_disconnect(
         }
     }
     drop(chunks);
-    // This signal is awaited only for connection upgrades.
+    // Signal that the request body is complete. Only connection upgrades wait for this, so a send error is harmless.
     let _ = complete.send(());
     if !reader.buffer().is_empty() {
         return Err(io::ErrorKind::InvalidData.into());

@@ -176,7 +176,7 @@ async fn handle_control_messages(
             Ok((message, descriptors)) if message == NEW_LISTENER_MESSAGE => {
                 let sockets = descriptors.into_iter().map(StdUnixListener::from);
                 for listener in sockets.filter_map(|socket| UnixListener::from_std(socket).ok()) {
-                    // The receiver is gone during shutdown.
+                    // The send fails only during shutdown, when the new listener is no longer needed.
                     drop(listener_tx.send(listener).await);
                 }
             }

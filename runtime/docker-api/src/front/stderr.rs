@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::Instant;
 
-/// Longer lines are split.
+/// Maximum length of a logged stderr line. Longer lines are split.
 const MAX_LINE_BYTES: usize = 4096;
 
 /// Maximum output per [`RATE_WINDOW`]. The excess is dropped, with a notice in the log.

@@ -19,7 +19,7 @@ use crate::http::ClientSocket;
 pub(crate) struct Stream(Arc<UnixStream>);
 
 impl Stream {
-    /// Must be called within a Tokio runtime.
+    /// Wraps a request's Unix socket. Must be called within a Tokio runtime.
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
         // Tokio requires non-blocking mode, but this code does not rely on it.
         rustix::io::ioctl_fionbio(&socket, true)?;

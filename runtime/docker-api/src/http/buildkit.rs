@@ -27,7 +27,7 @@ pub(super) const BUILDKIT_BUILDER_VERSION: &str = "2";
 /// Value of the `remote` parameter when the context comes from the client's session.
 pub(super) const CLIENT_SESSION_REMOTE: &str = "client-session";
 
-/// Builds for a client without buildx.
+/// Runs a BuildKit build for a Docker CLI that has no buildx and therefore uses `POST /build`.
 pub(super) async fn build(api: &Arc<Api>, params: &Params, request: BuildRequest) -> ApiResult {
     if params.get_or_empty("remote") != CLIENT_SESSION_REMOTE {
         return Err(Failure::Unsupported(

@@ -36,7 +36,7 @@ pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Bod
     json(StatusCode::CREATED, &IdResponse { id })
 }
 
-/// Clients may put several Dockerfile instructions in one parameter, one per line.
+/// Splits a parameter into Dockerfile instructions. Clients may send several in one parameter, one per line.
 fn split_instructions(text: &str) -> Vec<String> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(ToOwned::to_owned).collect()

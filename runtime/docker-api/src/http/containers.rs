@@ -101,7 +101,7 @@ pub(super) fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
-/// A `status` filter also includes stopped containers.
+/// Whether there is a `status` filter, in which case stopped containers are listed too.
 fn has_status_filter(filters: &Filters) -> bool {
     filters.values("status").is_some()
 }

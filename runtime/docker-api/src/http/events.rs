@@ -68,7 +68,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     Ok::<Response<Body>, _>(response)
 }
 
-/// Parses `since` or `until`. Unlike for logs, 0 is a real timestamp.
+/// Parses the `since` or `until` parameter. Here 0 means the Unix epoch, whereas for logs it means no limit.
 fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.get_or_empty(name) {
         "0" => Ok(Some(0)),

@@ -24,7 +24,7 @@ use super::logs::channel_body;
 /// since the exit code is unknown.
 const EXIT_RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client that blocks its process for this long is logged.
+/// A client is logged as slow once it has blocked the container's process for this long by not reading its output.
 const SLOW_CLIENT_LOG_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Buffer size for copying input.
@@ -54,7 +54,8 @@ pub(super) struct Output {
     /// Output sent before the live stream, such as past logs.
     pub(super) replay: Option<mpsc::Receiver<io::Result<Bytes>>>,
     pub(super) live: Option<AttachedOutput>,
-    /// The stream closes only after the exit is recorded, because the client requests the exit code next.
+    /// Resolves when the process's exit is recorded. The stream stays open until then, because the client
+    /// asks for the exit code next.
     pub(super) ended: Option<ExitFuture>,
     framing: Framing,
     /// Output that does not form a complete frame yet.
@@ -338,7 +339,8 @@ mod tests {
 
     use super::*;
 
-    /// A fake process: the keeper's end of the attach socket, and the session's end.
+    /// A fake container process: both ends of its attach socket, one for the keeper (container shim) and one
+    /// for the session.
     struct Process {
         keeper: UnixStream,
         ended: oneshot::Sender<()>,
@@ -436,7 +438,7 @@ mod tests {
         let mut received = Vec::new();
         let mut chunk = BytesMut::with_capacity(1000);
         while process.keeper.read_buf(&mut chunk).await.unwrap() > 0 {
-            // No client reads this output.
+            // The process keeps writing output although its client has disconnected.
             let reply = frame(Stream::Stdout, "heard");
             process.keeper.write_all(&reply).await.unwrap();
             received.extend_from_slice(&chunk.split());

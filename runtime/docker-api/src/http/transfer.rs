@@ -63,7 +63,7 @@ pub(super) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Must be called within the Tokio runtime, whose timer it uses.
+    /// Creates the writer. Must be called within the Tokio runtime, whose timer it uses.
     pub(super) fn new(sender: mpsc::Sender<io::Result<Bytes>>, idle_timeout: StallPolicy) -> Self {
         Self {
             sender,

@@ -64,7 +64,7 @@ impl Upgrade {
         }
     }
 
-    /// The socket's send buffer.
+    /// A handle to the client's socket, for resizing its send buffer and detecting a disconnect.
     pub(super) fn client_socket(&self) -> ClientSocket {
         self.send_buffer.clone()
     }

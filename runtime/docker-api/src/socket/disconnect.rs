@@ -34,7 +34,7 @@ impl DisconnectWatch {
         }
     }
 
-    /// The socket's send buffer.
+    /// A handle to the client's socket, for resizing its send buffer and detecting a disconnect.
     pub(super) fn client_socket(&self) -> ClientSocket {
         self.stream.clone().map(ClientSocket::new).unwrap_or_default()
     }

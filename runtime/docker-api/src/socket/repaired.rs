@@ -17,7 +17,7 @@ const UPGRADE_RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 ";
 pub(super) struct RepairedStream<S> {
     stream: S,
     lines: RequestLines,
-    /// Repaired bytes that have not been read yet.
+    /// Request bytes, with malformed syntax already corrected, that the HTTP server has not read yet.
     ready: Vec<u8>,
     consumed: usize,
     /// After an upgrade, writes are no longer HTTP responses.

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 enum Phase {
-    /// Ordinary HTTP responses.
+    /// The connection has not been upgraded and carries ordinary HTTP responses.
     Http,
     /// The 101 response is sent but not yet read.
     Switching {

@@ -29,7 +29,7 @@ const KEY: &str = "--tlskey";
 const CRL: &str = "--tlscrl";
 
 impl TlsFiles {
-    /// All paths, in the order of [`TlsMaterial::file_contents`].
+    /// The paths of all TLS files, in order: CA, certificate, key, CRL.
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
         let all = [&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl);
         all.cloned().collect()

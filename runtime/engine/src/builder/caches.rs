@@ -65,7 +65,7 @@ impl StageBuild<'_> {
         }
     }
 
-    /// Returns `None` if another build holds the lock.
+    /// Tries to lock a cache mount's directory. Returns `None` if another build holds the lock.
     async fn try_acquire_cache(
         &self,
         instruction: &Instruction,

@@ -29,7 +29,7 @@ pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String,
     parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
 
-/// Does not follow symlinks, which could point anywhere.
+/// Whether the path is a directory. Does not follow symlinks, which could point outside the build context.
 fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }

@@ -20,15 +20,15 @@ use crate::model::error::Failure;
 #[derive(Debug)]
 pub(super) struct CopyPlan {
     pub(super) sources: Vec<ResolvedSource>,
-    /// Absolute; ends with a slash if it was written as a directory.
+    /// Absolute destination path. Ends with a slash if the instruction names it as a directory.
     pub(super) target: String,
     pub(super) owner: Option<String>,
     pub(super) mode: Option<ChmodSpec>,
-    /// Archives are unpacked.
+    /// Whether source archives are extracted, as `ADD` does.
     pub(super) unpacks: bool,
     /// `--parents`: recreate the sources' parent directories.
     keeps_parents: bool,
-    /// Files keep their owners: they come from an image.
+    /// Whether copied files keep their owners, as they do when copied from an image or stage.
     pub(super) keeps_owners: bool,
     excludes: Option<IgnoreRules>,
     digest: String,
@@ -262,7 +262,7 @@ impl CopyPlan {
         Ok(())
     }
 
-    /// Here-documents are never excluded or unpacked.
+    /// Adds the instruction's here-documents as copy sources. They are never excluded or extracted.
     fn find_heredocs(&mut self, heredocs: &Path) -> Result<(), Failure> {
         for mut found in find(&Arc::new(Root::from_host_path(heredocs)?), "*")? {
             found.never_unpack = true;

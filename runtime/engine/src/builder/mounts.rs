@@ -268,8 +268,8 @@ impl StageBuild<'_> {
         Ok(Some(path))
     }
 
-    /// Host path for a bind mount of the context, a stage or an image. Except for a read-only context it is a
-    /// copy, so writes are discarded.
+    /// Returns the host path to bind-mount for the build context, a stage or an image. It is a temporary
+    /// copy, so that writes are discarded, unless the build context is mounted read-only.
     async fn bind_source(&self, instruction: &Instruction, flag: &MountFlag) -> Result<PathBuf, Failure> {
         let from = flag.option(&["from"]).filter(|from| !from.is_empty());
         let source = mount_source_path(flag);

@@ -22,7 +22,7 @@ pub(super) struct StageBuild<'a> {
     pub(super) index: usize,
     pub(super) built: BuiltStage,
     pub(super) variables: Variables,
-    /// The earlier stages.
+    /// The build stages already completed, by index.
     pub(super) done: &'a BTreeMap<usize, BuiltStage>,
     cache_entries: &'a mut Vec<(String, PendingImage)>,
     /// Whether this stage has set `CMD`. `ENTRYPOINT` resets only an inherited `CMD`.

@@ -55,10 +55,11 @@ pub(crate) use mounts::InitProgram;
 pub(crate) use ports::PortAllocator;
 pub(crate) use probe::DueProbe;
 
-/// How long container state changes may stay unsaved, so that they can share a flush with a request.
+/// How long container state changes may stay unsaved, so that they can be written to disk together with a
+/// later API request's changes.
 const RECORD_FLUSH_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a restarting container keeps its old registration.
+/// How long a restarting container stays registered for service discovery.
 const RESTART_REGISTRATION_GRACE: Duration = Duration::from_secs(1);
 
 /// Signal 0 only checks that the process exists.
@@ -75,7 +76,8 @@ pub(crate) struct Actions {
 pub(crate) struct Shared {
     pub(crate) launcher: Launcher,
     pub(crate) gate: Option<Arc<dyn StartGate>>,
-    /// The containers that were started with a deadline.
+    /// IDs of containers started with a fencing deadline, at which they are killed unless the host renews its
+    /// cluster lease.
     pub(crate) with_deadline: Mutex<BTreeSet<String>>,
     pub(crate) images: ImageStore,
     /// The user namespace for containers with remapped users.
@@ -94,7 +96,7 @@ pub(crate) struct Shared {
     pub(crate) inputs: mpsc::WeakSender<Input>,
     pub(crate) directories: Directories,
     pub(crate) bridge: String,
-    /// The address of that bridge, by which containers reach the host.
+    /// The default bridge's IP address, at which containers reach the host.
     pub(crate) host: Ipv4Addr,
     pub(crate) cgroup_parent: String,
     /// Default MTU of networks, in bytes.
@@ -217,7 +219,7 @@ impl Actions {
         });
     }
 
-    /// Sends `RestartDue` after the given delay.
+    /// Starts a timer that tells the event loop to restart the container (`RestartDue`).
     pub(crate) fn arm_restart(&self, id: &str, number: u64, milliseconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -226,7 +228,8 @@ impl Actions {
         });
     }
 
-    /// Sends `ReturnOverdue` when a restarting container's registration grace period expires.
+    /// Starts a timer that notifies the event loop (`ReturnOverdue`) when a restarting container may no
+    /// longer stay registered for service discovery.
     pub(crate) fn arm_registration_grace(&self, id: &str, exits: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -235,7 +238,7 @@ impl Actions {
         });
     }
 
-    /// Sends `RecordsDue` after `RECORD_FLUSH_DELAY`.
+    /// Starts a timer that tells the event loop to save pending container state (`RecordsDue`).
     pub(crate) fn arm_record_flush(&self) {
         let inputs = self.shared.inputs.clone();
         self.shared.runtime.spawn(async move {
@@ -244,7 +247,7 @@ impl Actions {
         });
     }
 
-    /// Sends `GraceOver` when the stop timeout expires.
+    /// Starts a timer that notifies the event loop (`GraceOver`) when the container's stop timeout expires.
     pub(crate) fn arm_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -260,7 +263,7 @@ impl Actions {
         Ok(Attached::new(attached.await??)?)
     }
 
-    /// Tells the keeper to discard a process's exit status, now or when it exits.
+    /// Tells the keeper (container shim) to discard a process's exit status, now or when it exits.
     pub(crate) fn discard_exit_status(&self, id: &str) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
@@ -277,8 +280,8 @@ impl Actions {
         Ok(resized.await??)
     }
 
-    /// Guards against PID reuse after a lookup by PID: an exit event may be in flight, but the PID is valid
-    /// as long as the keeper has the process.
+    /// Checks that the keeper (container shim) still has the container's process. Call it after a lookup by
+    /// PID to rule out PID reuse, since the exit event may not have arrived yet.
     pub(crate) fn check_running(&self, id: &str) -> Result<(), ExecError> {
         self.shared.launcher.signal(id, NO_SIGNAL)
     }
@@ -326,7 +329,7 @@ impl Actions {
     }
 }
 
-/// Converts the keeper's exit status to the stored form.
+/// Converts an exit status reported by the keeper (container shim) to the stored form.
 pub(crate) fn process_exit(exit: &Exit) -> ProcessExit {
     ProcessExit {
         code: i64::from(exit.code),

@@ -20,7 +20,8 @@ use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
-/// The directory of a container's engine-managed files, with each file's container path and name.
+/// The host directory with a container's generated `hosts`, `hostname` and `resolv.conf`, plus each file's
+/// path in the container and its name.
 type ManagedFiles = (Root, Vec<(String, &'static str)>);
 
 /// A container locked for file access: it cannot be started or removed.
@@ -55,7 +56,7 @@ pub(crate) struct PathInContainer {
 }
 
 impl Actions {
-    /// Resolves a container path to the root that holds it.
+    /// Resolves a path in a container to the rootfs or mount source that contains it.
     pub(crate) fn resolve_path(&self, held: &LockedContainer, requested: &str) -> Result<PathInContainer, Failure> {
         let container = &held.container;
         let (path, follow, archive_name) = parse_path(requested);

@@ -1,7 +1,7 @@
-//! A process's live stdio streams, provided by the keeper.
+//! A container process's live stdio streams, provided by the keeper (container shim).
 //!
-//! A slow reader normally blocks the process. Keepers of older releases instead disconnect a reader that
-//! stalls for ten seconds, so their output is buffered here.
+//! A slow reader normally blocks the process. Older versions of the keeper (container shim) instead
+//! disconnect a reader that stalls for ten seconds, so their output is buffered here.
 
 use std::io;
 use std::pin::pin;
@@ -13,10 +13,11 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
-/// Read buffer size: the largest frame that a keeper writes.
+/// Read buffer size: the largest output frame that the keeper (container shim) writes.
 const READ_BUFFER_BYTES: usize = 64 * 1024 + 8;
 
-/// How often to drain an older keeper's socket for a slow reader; must be under its ten-second timeout.
+/// How often output is read into memory while the client is slow. Must be under ten seconds, after which
+/// older versions of the keeper (container shim) disconnect.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Bytes drained per interval: a full socket buffer.
@@ -33,19 +34,21 @@ pub struct Attached {
     has_backpressure: bool,
 }
 
-/// The output of a process: frames, unless it is raw.
+/// A process's output stream: multiplexed stdout and stderr frames, or plain bytes in raw mode.
 #[derive(Debug)]
 pub struct AttachedOutput {
     stream: OwnedReadHalf,
-    /// How often to drain the socket; `None` if the keeper applies backpressure.
+    /// How often to read the socket into memory while the client is slow; `None` if the keeper (container
+    /// shim) blocks the process instead.
     drain_interval: Option<Duration>,
     buffered: BytesMut,
-    /// The buffer limit was reached, so the keeper may have disconnected.
+    /// The buffer limit was reached and reading stopped, so the keeper (container shim) may have disconnected
+    /// and dropped output.
     is_full: bool,
 }
 
 impl Attached {
-    /// Must be called within a Tokio runtime.
+    /// Wraps a socket attached to a process's stdio. Must be called within a Tokio runtime.
     ///
     /// # Errors
     /// If the socket cannot be registered with the runtime.
@@ -92,7 +95,8 @@ impl AttachedOutput {
         }
     }
 
-    /// Awaits `delivery` without a timeout, buffering further output if the keeper requires it.
+    /// Awaits `delivery` without a timeout. Meanwhile buffers the process's output if the keeper (container
+    /// shim) is an older version that disconnects stalled readers.
     pub async fn buffer_while<T>(&mut self, delivery: impl Future<Output = T>) -> T {
         let Some(drain_interval) = self.drain_interval else {
             return delivery.await;

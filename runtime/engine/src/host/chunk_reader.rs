@@ -13,7 +13,7 @@ pub struct ChunkReader {
 }
 
 impl ChunkReader {
-    /// Wraps the receiver.
+    /// Creates a reader over the chunks from `receiver`.
     #[must_use]
     pub fn new(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Self {
         Self {

@@ -21,13 +21,13 @@ const OWNER_FILE: &str = "owner";
 /// File that lists this engine's host resources, for other engines to check.
 const RESOURCES_FILE: &str = "engine.json";
 
-/// How long an idle keeper may take to exit after its engine.
+/// How long a keeper (container shim) with no containers may take to exit after its engine has stopped.
 const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 const KEEPER_EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The directory of the keeper that serves this data directory. It differs from the requested one if the
-/// previous engine used another run directory.
+/// The runtime directory of the keeper (container shim) that serves this data directory. It differs from
+/// `requested` if the previous engine used another run directory.
 pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[RunningKeeper]) -> PathBuf {
     if keepers.iter().any(|keeper| keeper.directory() == requested) {
         return requested;
@@ -52,7 +52,7 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
 /// Checks for conflicts with the host resources of other engines.
 ///
 /// # Errors
-/// The first conflicting resource and the engine that holds it.
+/// Fails with the first conflicting host resource and the engine that holds it.
 pub(crate) fn check_resource_conflicts(
     own: &HostResources,
     keeper_dir: &Path,
@@ -84,7 +84,8 @@ pub(crate) fn check_resource_conflicts(
     Ok(())
 }
 
-/// Waits briefly for a keeper to exit, as an idle one does after its engine. Returns whether it did.
+/// Waits briefly for a keeper (container shim) to exit, which it does if its engine has stopped and it has no
+/// containers. Returns whether it exited.
 fn wait_for_keeper_exit(keeper: &RunningKeeper) -> bool {
     let deadline = Instant::now() + KEEPER_EXIT_TIMEOUT;
     while keeper.is_alive() {
@@ -121,12 +122,13 @@ pub(crate) struct EngineDirectoryLocks {
     data: DirectoryLock,
     run_dir: PathBuf,
     keeper: DirectoryLock,
-    /// Names and contents of the files written to the keeper's directory.
+    /// Names and contents of the files written to the runtime directory of the keeper (container shim), kept
+    /// so that they can be recreated.
     written: Mutex<Vec<(&'static str, Vec<u8>)>>,
 }
 
 impl EngineDirectoryLocks {
-    /// Locks the keeper's directory, creating it if needed.
+    /// Locks the runtime directory of the keeper (container shim), creating it if needed.
     ///
     /// # Errors
     /// If another engine holds the lock.
@@ -143,7 +145,7 @@ impl EngineDirectoryLocks {
     /// Records this engine's host resources and takes ownership of the running containers.
     ///
     /// # Errors
-    /// As [`check_ownership`], and on I/O errors.
+    /// If a running container belongs to another data directory (see [`check_ownership`]), or on I/O errors.
     pub(crate) fn write(
         &self,
         data_dir: &Path,
@@ -185,8 +187,8 @@ impl EngineDirectoryLocks {
     }
 }
 
-/// The run directory may contain the API socket, which its group must be able to reach. The keeper's
-/// directory is root-only.
+/// Creates the run directory, world-accessible because it may contain the API socket, and the root-only
+/// directory of the keeper (container shim).
 fn create_run_directories(run_dir: &Path, keeper_dir: &Path) -> Result<(), EngineError> {
     create_directory(run_dir, 0o755)?;
     if let Some(parent) = keeper_dir.parent() {
@@ -208,11 +210,11 @@ pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError
         })
 }
 
-/// Prevents an engine started with another data directory or user mapping from killing the running containers
-/// as strays.
+/// Checks that the running containers belong to this data directory. Otherwise an engine started with another
+/// data directory or user mapping would kill them as unknown.
 ///
 /// # Errors
-/// The first running container that belongs to another data directory.
+/// Fails with the first running container that belongs to another data directory.
 fn check_ownership(data_dir: &Path, keeper_dir: &Path, adopted: &[AdoptedContainer]) -> Result<(), EngineError> {
     let previous = fs::read(keeper_dir.join(OWNER_FILE)).ok();
     let previous = previous.map(|path| PathBuf::from(OsString::from_vec(path)));

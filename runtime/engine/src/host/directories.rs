@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Backup of a container's record, in its directory.
 const RECORD_BACKUP_FILE: &str = "record";
 
-/// No container ID starts with this character.
+/// Prefix of container directories that await deletion. No container ID starts with this character.
 const HIDDEN_PREFIX: char = '.';
 
 /// Host paths of a container's files.
@@ -45,7 +45,7 @@ pub(crate) struct Directories {
 }
 
 impl Directories {
-    /// `root` must already exist.
+    /// Manages the container directories under `root`, which must already exist.
     pub(crate) fn new(root: PathBuf) -> Self {
         Self { root }
     }
@@ -68,7 +68,8 @@ impl Directories {
         })
     }
 
-    /// Durably renames an ID's hidden directory, so that a new container can reuse the ID. Returns the new name.
+    /// Renames a removed container's directory that still awaits deletion and syncs the rename, so that a new
+    /// container can reuse the ID. Returns the new name.
     ///
     /// # Errors
     /// On I/O errors.

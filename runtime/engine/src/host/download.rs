@@ -54,7 +54,7 @@ impl Download {
     /// Opens and locks the download file, waiting for any other writer. Existing data is kept unless it
     /// exceeds `size`. Also returns the resume offset.
     pub(crate) fn open(path: &Path, size: u64) -> io::Result<(Self, DownloadReader, DownloadWriter, u64)> {
-        /// Owner-only.
+        /// Mode of the download file: readable and writable only by its owner.
         const MODE: u32 = 0o600;
         let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
         file.lock()?;

@@ -19,8 +19,8 @@ const LOCK_FILE: &str = "lock";
 /// Engines lock their network namespace file to serialize startup.
 const NETNS_PATH: &str = "/proc/self/ns/net";
 
-/// How long to wait for another starting engine. Then both proceed, each seeing the resources that the other
-/// has created.
+/// How long to wait for another engine to finish starting. After that this engine starts anyway, and sees
+/// only the host resources that the other has created so far.
 const STARTUP_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 const STARTUP_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -85,7 +85,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => {
             let mut process = String::new();
-            // Older builds do not write their PID.
+            // Read the lock holder's PID for the error message. Older Berth versions leave the lock file empty.
             drop(file.read_to_string(&mut process));
             return Err(EngineError::DirectoryInUse {
                 directory: directory.to_owned(),

@@ -26,7 +26,7 @@ use watcher::LogWatcher;
 /// Bytes per read.
 const READ_SIZE: usize = 64 * 1024;
 
-/// Record size limit. The keeper splits lines at 16 KiB, and JSON escaping expands a byte to at most six.
+/// Size limit of a log record. The log writer splits lines at 16 KiB, and JSON escaping expands a byte to at most six.
 const MAX_RECORD_BYTES: usize = 1024 * 1024;
 
 /// Batches of about [`READ_SIZE`] queued for a slow client before reading pauses.
@@ -35,9 +35,9 @@ const MAX_QUEUED_BATCHES: usize = 4;
 /// Options of a logs request.
 #[derive(Debug, Clone)]
 pub struct LogOptions {
-    /// Standard output.
+    /// Include the container's stdout.
     pub stdout: bool,
-    /// Standard error.
+    /// Include the container's stderr.
     pub stderr: bool,
     /// Skip records before this time.
     pub since: Option<i64>,
@@ -79,7 +79,7 @@ struct Record<'a> {
 #[derive(Debug)]
 struct Batch {
     frames: Bytes,
-    /// Position of the batch's first line; `None` for a synthetic notice.
+    /// Log position of the batch's first line; `None` if the batch is a generated notice about lost lines.
     position: Option<LogPosition>,
 }
 
@@ -107,7 +107,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_BATCHES);
     tokio::spawn(async move {
         if let Err(error) = stream_log_batches(start, path, options, run, &sender).await {
-            // The client may have disconnected.
+            // Ignore a failed send: the client has disconnected.
             let _ = sender.send(Err(error)).await;
         }
     });

@@ -14,11 +14,11 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-/// How long to wait for a relay to close its sockets. On timeout the ports stay bound briefly after being
-/// reported free.
+/// How long to wait for a userland port proxy to close its sockets. On timeout the ports stay bound briefly
+/// after being reported free.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// All relays of an engine: one for each running container with ports on IPv6 addresses.
+/// The engine's userland port proxies: one for each running container with ports published on IPv6 addresses.
 #[derive(Debug)]
 pub(crate) struct Relays {
     runtime: Runtime,
@@ -29,7 +29,7 @@ pub(crate) struct Relays {
 #[derive(Debug)]
 struct Relay {
     target: Ipv4Addr,
-    /// Dropping this stops the relay.
+    /// Dropping this sender stops the container's port proxy.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
 }
@@ -43,7 +43,7 @@ impl Relays {
         }
     }
 
-    /// The connection slots shared by all relays.
+    /// The limits on concurrent connections, shared by all port proxies.
     pub(crate) fn slots(&self) -> &RelaySlots {
         &self.slots
     }

@@ -68,8 +68,8 @@ impl RootfsReadGuard {
         self.slot.lock.try_read().is_err()
     }
 
-    /// The root shared with other readers, or a new one from `open`. The root of a run that has since exited
-    /// is fine: it has the same layers and keeps them mounted.
+    /// Returns the rootfs handle shared with other readers, or opens one with `open`. A handle taken while
+    /// the container was running stays usable after it exits, because it keeps the same layers mounted.
     pub(crate) fn root<E>(&self, open: impl FnOnce() -> Result<Root, E>) -> Result<Arc<Root>, E> {
         // Poisoning is harmless: at worst the weak reference is dead.
         let mut cached = self.slot.root.lock().unwrap_or_else(PoisonError::into_inner);

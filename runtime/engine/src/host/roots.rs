@@ -8,7 +8,8 @@ use std::time::Duration;
 use berth_exec::Root;
 use tokio::runtime::Handle as Runtime;
 
-/// Delay for batching closes, so that the first sync covers the rest.
+/// Delay before closing exited containers' rootfs mounts. Each close syncs the disk, so in a batch only the
+/// first is slow.
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]

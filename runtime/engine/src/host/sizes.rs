@@ -62,7 +62,7 @@ mod tests {
         assert_eq!(directory_size(&path("nothing")), 0);
     }
 
-    /// Another thread keeps swapping a directory with a symlink.
+    /// The size calculation must not follow a symlink that another thread keeps swapping with a directory.
     #[test]
     fn symlink_swapped_in_during_walk_is_not_followed() {
         const ROUNDS: usize = 2000;
@@ -84,7 +84,7 @@ mod tests {
             });
             let sizes: Vec<u64> = (0..ROUNDS).map(|_| directory_size(&path("root"))).collect();
             stop.store(true, std::sync::atomic::Ordering::Relaxed);
-            // The link's own length, once or, when it is met under both names, twice.
+            // Only the symlink's own size may be counted: once, or twice if the walk sees it under both names.
             assert!(
                 sizes.iter().all(|size| *size <= 2 * link_size),
                 "{:?}",

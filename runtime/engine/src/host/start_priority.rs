@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use berth_images::UnpackThrottle;
 
-/// Maximum and minimum length of a pause.
+/// Maximum and minimum time for which background work pauses while containers are starting.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// Pause time earned per unit of work time, so continuous starts slow background work by at most 3x.
+/// Background work may pause for this many times as long as it has run, so continuous container starts slow
+/// it down by at most 3x.
 const PAUSE_RATIO: u32 = 2;
 
-/// How long a pause lingers after a call, since `start` usually follows `create`.
+/// How long background work stays paused after a container create or start, since a start usually follows a create.
 const PAUSE_EXTENSION: Duration = Duration::from_millis(2);
 
-/// Tracks container starts in progress and the pause budget of background work.
+/// Tracks container starts in progress, and how much longer background work may be paused for them.
 #[derive(Debug)]
 pub(crate) struct StartTracker {
     state: Mutex<State>,
@@ -25,15 +26,15 @@ pub(crate) struct StartTracker {
 #[derive(Debug)]
 struct State {
     in_progress: usize,
-    /// Keep pausing until then, in case another call follows.
+    /// Background work stays paused until this time, in case another container create or start follows.
     linger_until: Instant,
     is_paused: bool,
-    /// Remaining pause budget as of `since`. It refills while work runs.
+    /// How much longer background work may be paused, as of `since`. This allowance grows again while the work runs.
     credit: Duration,
     since: Instant,
 }
 
-/// Marks a start as in progress until dropped.
+/// Marks a container start as in progress until dropped.
 #[derive(Debug)]
 pub(crate) struct StartGuard<'a>(&'a StartTracker);
 
@@ -55,7 +56,7 @@ impl Default for StartTracker {
 }
 
 impl State {
-    /// Updates the budget up to `now` and decides whether to pause.
+    /// Updates the remaining pause allowance up to `now`, and decides whether background work should pause.
     fn advance(&mut self, now: Instant) {
         let end = match (self.is_paused, self.in_progress) {
             (false, _) => self.since,
@@ -70,7 +71,7 @@ impl State {
         self.is_paused = is_wanted && self.credit > enough;
     }
 
-    /// The maximum remaining length of the pause.
+    /// The longest that the current pause of background work can still last.
     fn remaining(&self) -> Duration {
         match self.in_progress {
             0 => self.credit.min(self.linger_until - self.since),
@@ -132,7 +133,7 @@ mod tests {
 
     #[test]
     fn work_progresses_during_a_hung_start() {
-        /// Enough to exhaust the initial pause budget.
+        /// Number of work steps: enough to use up the time for which background work may initially be paused.
         const STEPS: u32 = 50;
         const STEP: Duration = Duration::from_millis(2);
         let starts = StartTracker::default();
@@ -159,7 +160,7 @@ mod tests {
             let [first, last] = in_progress;
             drop(first);
             let early = receiver.recv_timeout(MAX_PAUSE / 2);
-            // On a busy machine the pause budget may have run out.
+            // On a busy machine the work may have resumed early because the maximum pause elapsed.
             assert!(early.is_err() || started.elapsed() > MAX_PAUSE, "it did not pause");
             drop(last);
             if early.is_err() {

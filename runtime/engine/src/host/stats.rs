@@ -54,7 +54,7 @@ pub(crate) fn sample(usage: Usage, container: &Container) -> Sample {
     }
 }
 
-/// The first line of `/proc/stat`, in nanoseconds.
+/// Parses the host's total CPU time, in nanoseconds, from `/proc/stat`.
 fn parse_host_cpu_time(text: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix("cpu "));
     let columns = line.unwrap_or_default().split_whitespace().take(CPU_COLUMNS);
@@ -62,7 +62,7 @@ fn parse_host_cpu_time(text: &str) -> u64 {
     ticks.fold(0, u64::saturating_add).saturating_mul(NANOS_PER_TICK)
 }
 
-/// `/proc/PID/net/dev` without the loopback.
+/// Parses per-interface network counters from `/proc/PID/net/dev`, skipping loopback.
 fn parse_net_dev(text: &str) -> BTreeMap<String, NetworkStats> {
     let interface = |line: &str| {
         let (name, numbers) = line.split_once(':')?;

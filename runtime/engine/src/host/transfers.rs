@@ -53,7 +53,8 @@ impl TransferSlots {
         permit.map_err(|_| Failure::Stopping)
     }
 
-    /// The stall policy for a transfer that holds a slot but no container lock.
+    /// The policy for disconnecting a stalled client whose transfer holds a concurrency slot but no lock on a
+    /// container's files.
     #[must_use]
     pub fn stall_policy(&self) -> StallPolicy {
         self.stall_policy_with(Weak::new())

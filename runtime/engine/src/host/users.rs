@@ -21,7 +21,8 @@ pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
     }
 }
 
-/// The directory to lock. Engines with different user mappings share the bridge and keeper, so only one may run.
+/// The directory to lock, which is the same for all user mappings. Engines with different mappings would
+/// share the bridge and the keeper (container shim), so only one may run.
 pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
     let own = config.data_dir.as_path();
     own.parent().filter(|_| config.users.is_some()).unwrap_or(own)

@@ -41,7 +41,7 @@ pub struct Volume {
     pub created: i64,
     /// The volume's labels.
     pub labels: BTreeMap<String, String>,
-    /// The name was generated.
+    /// Whether the volume is anonymous, with a generated name.
     pub anonymous: bool,
     /// Driver options that describe what to mount, if anything.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -59,7 +59,7 @@ pub(crate) struct Volumes {
     leftovers: Mutex<Vec<PathBuf>>,
     /// Per-volume locks for populating and mounting.
     locks: populate::VolumeLocks,
-    /// Current users of volumes that have mount options.
+    /// The containers and file requests currently using each volume that is backed by a mount.
     mount_users: mounted::MountUsers,
     /// Owner of new volumes; root if `None`.
     owner: Option<(u32, u32)>,
@@ -78,7 +78,7 @@ impl Volumes {
             let entry = entry.map_err(failed("reading the directory of volumes"))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if let Some(number) = name.strip_prefix("..") {
-                // Possibly large, so delete it in the background.
+                // A removed volume's leftover directory may be large, so delete it in the background.
                 next_trash_id = next_trash_id.max(number.parse().unwrap_or(0) + 1);
                 leftovers.push(entry.path());
                 continue;
@@ -284,14 +284,14 @@ impl Volumes {
         })
     }
 
-    /// Records a user of a volume that a previous engine mounted.
+    /// After an engine restart, records that `holder` still uses a volume that is already mounted.
     pub(crate) fn adopt_holder(&self, name: &str, holder: &str) {
         if self.get(name).is_some_and(|volume| !volume.options.is_empty()) {
             self.mount_users.add(name, holder);
         }
     }
 
-    /// Releases all of a holder's volumes, unmounting those with no other user.
+    /// Releases all volumes used by `holder`, a container or file request, and unmounts those with no other user.
     pub(crate) fn release(&self, holder: &str) {
         for name in self.mount_users.volumes_of(holder) {
             self.locks.with_lock(&name, || {

@@ -41,7 +41,8 @@ impl AddressPool {
 /// Subnets that are in use, ordered so that a search through a pool does not compare each candidate with all of them.
 #[derive(Debug)]
 pub(crate) struct TakenSubnets {
-    /// Sorted by first address, each with the running maximum of the last addresses.
+    /// One entry per subnet, in sorted order: its first address, and the highest last address of this and all
+    /// earlier subnets.
     spans: Vec<(u32, u32)>,
 }
 

@@ -60,7 +60,8 @@ impl Dependencies {
         self.0.is_empty()
     }
 
-    /// Whether all conditions hold. A stopped dependency that is not in `due` will never start, so it is ignored.
+    /// Whether all `depends_on` conditions hold. A stopped dependency that is not waiting to start (not in
+    /// `due`) is ignored, since it will never run.
     pub(crate) fn are_met(&self, all: &BTreeMap<&str, &Container>, due: &BTreeSet<String>) -> bool {
         self.0.iter().all(|(id, condition)| {
             let Some(other) = all.get(id.as_str()) else {

@@ -50,7 +50,7 @@ pub struct BuildRequest {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Named build contexts: directories or images.
     pub contexts: BTreeMap<String, NamedContext>,
-    /// Tried first when resolving the images that the build references.
+    /// Source of images from other cluster hosts, tried first for the images that the build references.
     pub image_source: Option<Arc<dyn ImageSource>>,
 }
 
@@ -93,7 +93,7 @@ pub enum BuildFailure {
     /// An instruction failed.
     #[error("{file}:{line}: {keyword}: {reason}")]
     Step {
-        /// The Dockerfile.
+        /// The Dockerfile's name.
         file: String,
         /// The line of the instruction.
         line: usize,
@@ -105,7 +105,7 @@ pub enum BuildFailure {
     /// A `RUN` command exited with a non-zero code.
     #[error("{file}:{line}: The command '{command}' returned a non-zero code: {code}")]
     Command {
-        /// The Dockerfile.
+        /// The Dockerfile's name.
         file: String,
         /// The line of the instruction.
         line: usize,

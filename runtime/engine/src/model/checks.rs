@@ -8,18 +8,18 @@ use crate::model::error::InvalidRequest;
 
 const LABEL_PREFIX: &str = "berth.check.";
 
-/// Prefix of registrator's settings.
+/// Prefix of the variables and labels that configure service registration, as in gliderlabs/registrator.
 const SERVICE_PREFIX: &str = "SERVICE_";
 
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// The file that a container with a `ttl` check touches by default.
+/// Default heartbeat file: a container with a `ttl` health check must touch it regularly to stay healthy.
 const DEFAULT_HEARTBEAT_FILE: &str = "/tmp/alive";
 
-/// Minimum duration, the same as Docker's.
+/// Minimum for a health check's interval, timeout or TTL: 1 ms, as in Docker.
 const MIN_DURATION_NANOS: i64 = 1_000_000;
 
-/// Maximum duration: one day.
+/// Maximum for a health check's interval, timeout or TTL: one day.
 const MAX_DURATION_NANOS: i64 = 86_400_000_000_000;
 
 /// Length limit of a check's path, which goes into the HTTP request line.
@@ -45,7 +45,7 @@ pub(crate) enum Probe {
 /// Health checks configured by labels or variables. Durations are in nanoseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LabelChecks {
-    /// All probes must succeed.
+    /// The probes to run. The health check passes only if all of them succeed.
     pub(crate) probes: Vec<Probe>,
     pub(crate) interval: Option<i64>,
     pub(crate) timeout: Option<i64>,

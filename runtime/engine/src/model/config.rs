@@ -18,9 +18,9 @@ use crate::model::subnet::Subnet;
 pub struct EngineConfig {
     /// Directory for images, containers and records; created if missing.
     pub data_dir: PathBuf,
-    /// Directory for the keeper's socket; created if missing.
+    /// Directory for the Unix socket of the keeper (container shim); created if missing.
     pub run_dir: PathBuf,
-    /// The keeper's executable. `EXECUTABLE __keeper` must call `berth_exec::keeper::run`.
+    /// The executable of the keeper (container shim). `EXECUTABLE __keeper` must call `berth_exec::keeper::run`.
     pub executable: PathBuf,
     /// The name of the network bridge.
     pub bridge: String,
@@ -40,7 +40,7 @@ pub struct EngineConfig {
     pub users: Option<IdMap>,
     /// Registry connection options.
     pub registries: RegistryOptions,
-    /// Provider of remote services, which containers can also link to.
+    /// Looks up services on other hosts, so that `--link` can name a service as well as a local container.
     pub services: Option<Arc<dyn Services>>,
     /// Resolver for service names. Without it, containers on the default bridge query the host's DNS servers directly.
     pub names: Option<Arc<dyn ServiceNameResolver>>,

@@ -32,7 +32,7 @@ pub struct Container {
     pub config: ContainerConfig,
     /// Docker's `HostConfig`.
     pub host_config: HostConfig,
-    /// The runtime spec resolved from both configurations.
+    /// The runtime spec resolved from `config` and `host_config`.
     pub spec: Spec,
     /// State of the current or last run.
     pub run: Run,
@@ -63,7 +63,7 @@ pub struct Run {
     pub finished_at: i64,
     /// Network state, from start until cleanup.
     pub place: Option<NetworkState>,
-    /// The steps applied to the host, kept so that they can be undone.
+    /// The host setup steps performed to start the container, kept so that they can be undone after it exits.
     pub(crate) plan: Option<Plan>,
     /// Number of restarts by the restart policy.
     #[serde(default)]
@@ -80,7 +80,7 @@ pub struct Run {
     /// A start is in progress. `Running` is persisted shortly afterwards, possibly after the client got its response.
     #[serde(default)]
     pub(crate) launching: bool,
-    /// The removal in progress includes anonymous volumes.
+    /// Whether the container's ongoing removal also deletes its anonymous volumes.
     #[serde(default)]
     pub(crate) drops_volumes: bool,
     /// When the service discovery state last changed; 0 means at the start of the run.
@@ -94,7 +94,7 @@ pub struct Run {
     pub(crate) damped: Option<Damped>,
 }
 
-/// Why and since when a flapping container is suppressed.
+/// Why and since when a flapping container has been kept out of service discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damped {
     pub(crate) reason: String,
@@ -119,22 +119,22 @@ impl Run {
     }
 }
 
-/// The states that a client sees.
+/// A container's status as reported by the Docker API.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Never ran.
+    /// The container has never been started.
     #[default]
     Created,
-    /// Currently running.
+    /// The container is running.
     Running,
     /// Exited and waiting to be restarted.
     Restarting,
-    /// Has exited.
+    /// The container has exited.
     Exited,
-    /// Is being removed.
+    /// The container is being removed.
     Removing,
-    /// Could not be removed.
+    /// Removing the container failed.
     Dead,
 }
 
@@ -244,7 +244,7 @@ pub struct PortMapping {
     pub host_ip: IpAddr,
     /// The host port.
     pub host_port: u16,
-    /// For a range: the number of further consecutive ports.
+    /// For a port range, the number of consecutive ports after the first; 0 for a single port.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) more: u16,
 }
@@ -344,7 +344,7 @@ impl Container {
         ports
     }
 
-    /// Where the port is published.
+    /// The host addresses and ports on which this container port is published.
     #[must_use]
     pub fn port_mappings(&self, port: u16, protocol: &str) -> Vec<PortMapping> {
         let mappings = self.run.place.iter().flat_map(|item| &item.ports);

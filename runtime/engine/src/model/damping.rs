@@ -4,16 +4,18 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// This many changes within [`FLAP_WINDOW`] trigger damping.
+/// Number of health changes or exits within [`FLAP_WINDOW`] at which a container is considered flapping.
 const FLAP_THRESHOLD: usize = 5;
 
-/// The window in which changes are counted.
+/// Sliding window in which a container's health changes or exits are counted to detect flapping.
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-/// Initial hold-down time for flapping health; it doubles each time.
+/// How long a container with flapping health is first kept out of service discovery (hold-down). Doubles on
+/// each recurrence.
 const INITIAL_HOLD_DOWN: Duration = Duration::from_secs(30);
 
-/// Initial uptime required of a crash-looping container. A run this long also ends a failure streak.
+/// How long a crash-looping container must initially stay up to return to service discovery. A run this long
+/// also ends a failure streak.
 const INITIAL_MIN_UPTIME: Duration = Duration::from_secs(10);
 
 /// Maximum hold-down time, and the quiet period after which it resets to the initial value.
@@ -24,7 +26,7 @@ const MAX_HOLD_DOWN: Duration = Duration::from_secs(600);
 pub(crate) struct Damping {
     initial: Duration,
     changes: VecDeque<Instant>,
-    /// Length and end of the latest hold-down.
+    /// Duration and end time of the container's latest exclusion from service discovery (hold-down).
     last: Option<(Duration, Instant)>,
 }
 
@@ -47,7 +49,8 @@ impl Damping {
         }
     }
 
-    /// Records a change. Returns the hold-down time if it reaches the threshold.
+    /// Records a health change or exit. If the container now counts as flapping, returns how long to keep it
+    /// out of service discovery.
     pub(crate) fn record_change(&mut self, now: Instant) -> Option<Duration> {
         self.changes.retain(|change| now - *change < FLAP_WINDOW);
         self.changes.push_back(now);

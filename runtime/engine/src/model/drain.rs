@@ -10,7 +10,8 @@ use crate::model::error::InvalidRequest;
 /// The label that sets the drain time.
 const DRAIN_LABEL: &str = "berth.drain";
 
-/// Capped because `stop` blocks for this long, and many clients time out.
+/// Maximum connection drain time. It is limited because a stop request blocks during the drain, and many
+/// clients would time out.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(600);
 
 /// TCP states that count as open, as numbered in `/proc/net/tcp`: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.

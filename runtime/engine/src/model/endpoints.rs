@@ -63,8 +63,8 @@ impl Container {
         endpoints.any(|endpoint| endpoint.routed)
     }
 
-    /// Adds an endpoint to a running container and to its plan, for cleanup on exit. A routed endpoint
-    /// becomes the primary.
+    /// Adds a network endpoint to a running container and records it for cleanup on exit. An endpoint with
+    /// the default route becomes the primary endpoint.
     pub(crate) fn add_endpoint(&mut self, address: Address) {
         if let (Some(plan), Some(endpoint)) = (&mut self.run.plan, &address.endpoint) {
             plan.host.push(HostStep::Join {
@@ -141,7 +141,7 @@ impl Container {
     }
 }
 
-/// Converts port mappings to the plan's type.
+/// Converts port mappings to the `PublishedPort` values used in a container's launch plan.
 pub(crate) fn to_published_ports(ports: &[PortMapping]) -> Vec<PublishedPort> {
     let one = |port: &PortMapping| PublishedPort {
         container_port: port.container_port,

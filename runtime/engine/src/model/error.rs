@@ -32,7 +32,7 @@ pub enum EngineError {
         /// The underlying error.
         source: io::Error,
     },
-    /// Another engine has locked this data or keeper directory.
+    /// Another engine has locked this data directory or run directory.
     #[error(
         "{} is in use by another berth{}: {SECOND_ENGINE_HINT}",
         .directory.display(),
@@ -47,9 +47,9 @@ pub enum EngineError {
     /// Another engine owns a host resource that this one is configured to use.
     #[error("{resource} belongs to {by}: {advice}")]
     ResourceInUse {
-        /// The resource.
+        /// Description of the bridge, nftables table, cgroup or subnet that is in use.
         resource: String,
-        /// The other engine.
+        /// The engine that owns the resource.
         by: OtherEngine,
         /// How to resolve the conflict.
         advice: &'static str,
@@ -60,18 +60,18 @@ pub enum EngineError {
         path = path.display()
     )]
     ForeignContainer {
-        /// The container.
+        /// The running container's ID.
         id: String,
         /// The container's data directory.
         path: PathBuf,
     },
-    /// The records cannot be used.
+    /// The engine's persisted state, such as its container records, cannot be read or written.
     #[error(transparent)]
     Records(#[from] RecordError),
     /// The image store cannot be opened.
     #[error("image store")]
     Images(#[source] ImageError),
-    /// The host lacks a required feature, or the keeper is unreachable.
+    /// The host lacks a required feature, or the keeper (container shim) is unreachable.
     #[error("container host")]
     Host(#[source] ExecError),
     /// The event loop thread cannot be spawned.
@@ -82,7 +82,7 @@ pub enum EngineError {
     Stopped,
 }
 
-/// Why the records on disk cannot be used.
+/// An error reading or writing the engine's persisted state, such as its container records.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// An I/O error on the journal.
@@ -90,19 +90,19 @@ pub enum RecordError {
     Journal {
         /// The failed operation.
         doing: &'static str,
-        /// The file.
+        /// Path of the journal file.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
     },
-    /// The records of an older berth cannot be read.
+    /// The container database written by an older Berth version cannot be read.
     #[error(
         "the records of containers in {path} are damaged: move that directory away, and the engine starts \
          without them; running containers keep running",
         path = path.display()
     )]
     Old {
-        /// The directory.
+        /// Directory of the old container database.
         path: PathBuf,
         /// The underlying error.
         source: sled::Error,
@@ -110,7 +110,7 @@ pub enum RecordError {
     /// The records were written by a newer berth.
     #[error("the records of containers have version {found} and were written by a newer berth: start that one")]
     Version {
-        /// The version on disk.
+        /// The record format version found on disk.
         found: String,
     },
     /// The version file cannot be read or created.
@@ -124,7 +124,7 @@ pub enum RecordError {
     /// A record cannot be serialized to JSON.
     #[error("the record of {what} cannot be written")]
     Unwritable {
-        /// The object that the record describes.
+        /// Description of the object whose record could not be serialized.
         what: String,
         /// The underlying error.
         source: serde_json::Error,
@@ -276,7 +276,7 @@ pub enum LaunchFailureKind {
     BadRequest,
     /// The start conflicts with another container's state.
     Conflict,
-    /// The host failed.
+    /// Setting up the container failed because of a problem on the host.
     Host,
 }
 

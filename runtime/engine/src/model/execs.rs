@@ -15,7 +15,7 @@ pub(crate) const MAX_EXECS: usize = 2048;
 pub struct Exec {
     /// The exec ID, 64 hexadecimal digits.
     pub id: String,
-    /// The container.
+    /// ID of the container that the exec runs in.
     pub container_id: String,
     /// The requested configuration.
     pub config: ExecConfig,
@@ -47,7 +47,7 @@ pub struct ExecHandle {
 #[derive(Debug, Default)]
 pub(crate) struct Execs {
     by_id: BTreeMap<String, (Arc<Exec>, watch::Sender<ExecState>)>,
-    /// The oldest first.
+    /// Exec IDs in creation order, oldest first.
     order: VecDeque<String>,
 }
 

@@ -21,7 +21,7 @@ const MAX_LOG_ENTRIES: usize = 5;
 /// Probe output is truncated to this many bytes, as in Docker.
 pub(crate) const MAX_PROBE_OUTPUT_BYTES: usize = 4096;
 
-/// Limit on the probe output quoted in a registration's reason.
+/// Maximum characters of probe output included in the reason that service discovery shows for an unhealthy container.
 const MAX_REASON_CHARS: usize = 200;
 
 /// Exit code recorded for a probe that did not finish.
@@ -33,17 +33,18 @@ const LABEL_CHECK_INTERVAL: i64 = 10_000_000_000;
 /// Default timeout of checks from labels or variables.
 const LABEL_CHECK_TIMEOUT: i64 = 5_000_000_000;
 
-/// Default retries of checks from labels or variables, tolerating one lost connection.
+/// Default failure threshold for health checks defined by labels or variables: two, so that one lost
+/// connection does not make a container unhealthy.
 const LABEL_CHECK_RETRIES: i64 = 2;
 
-/// Delay of the first probe, in nanoseconds. Later startup probes wait half the container's age, so that it
-/// is registered soon after it is ready.
+/// Delay before the first health probe, in nanoseconds. During startup, each further probe waits half the
+/// container's uptime, so that the container enters service discovery soon after it is ready.
 const FIRST_PROBE_DELAY: i64 = 250_000_000;
 
 /// A health check with defaults applied. Durations are in nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
-    /// All probes must succeed.
+    /// The probes to run. The health check passes only if all of them succeed.
     pub(crate) probes: Vec<Probe>,
     pub(crate) timeout: i64,
     interval: i64,
@@ -99,7 +100,7 @@ impl Check {
         } else {
             self.interval
         };
-        // Probe more often until the first regular probe, from which on failures count.
+        // Probe more often during the first interval after the start. Failures in that interval are not counted.
         let soon = (self.interval - age).min(FIRST_PROBE_DELAY.max(age / 2));
         if soon > 0 { next.min(soon) } else { next }
     }
@@ -125,7 +126,7 @@ fn health_check_command(config: &HealthConfig, shell: Option<&[String]>) -> Opti
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// No probe has decided yet.
+    /// No probe has succeeded yet, and too few have failed to mark the container unhealthy.
     #[default]
     Starting,
     /// The last probe succeeded, or too few have failed since.
@@ -195,7 +196,7 @@ impl Health {
         self.status != before
     }
 
-    /// Checking has stopped, which Docker reports as unhealthy.
+    /// Marks the container unhealthy when its health checks stop, as Docker does.
     pub(crate) fn stop(&mut self) {
         self.status = HealthStatus::Unhealthy;
     }
@@ -211,7 +212,7 @@ impl Health {
         Some(chars.take(MAX_REASON_CHARS).collect())
     }
 
-    /// `State.Health` of an inspect.
+    /// Builds the `State.Health` object of a container inspect response.
     #[must_use]
     pub fn to_inspect_state(&self) -> HealthState {
         let entry = |result: &ProbeResult| HealthLogEntry {

@@ -13,7 +13,7 @@ pub const SECOND_ENGINE_HINT: &str = "a second engine on this host needs a --dat
 /// Advice for a subnet conflict.
 pub(crate) const SUBNET_CONFLICT_HINT: &str = "choose other addresses with --subnet";
 
-/// The host resources that an engine uses. Stored next to its keeper's socket for other engines to read.
+/// The host resources that an engine uses. Stored in its run directory, so that other engines can detect conflicts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HostResources {
@@ -128,7 +128,7 @@ mod tests {
         // In separate network namespaces only cgroups can conflict.
         assert_eq!(conflict("berth0", "berth", "c1", "172.29.0.0/16", false), None);
         assert_eq!(conflict("berth0", "berth", "berth", "", false), group);
-        // An engine with unknown resources.
+        // There is no conflict with an engine whose resources are unknown.
         let second = resources("berth0", "berth", "berth", "172.29.0.0/16");
         assert_eq!(second.conflict_with(&HostResources::default(), true), None);
     }

@@ -101,9 +101,9 @@ pub(crate) struct PendingExec {
 #[derive(Debug)]
 pub(crate) struct CreateSpec {
     pub(crate) request: CreateRequest,
-    /// Generated if `None`.
+    /// The container name; generated if `None`.
     pub(crate) name: Option<String>,
-    /// Random if `None`.
+    /// The container ID; random if `None`.
     pub(crate) id: Option<String>,
     pub(crate) image_id: String,
     pub(crate) image: ImageConfig,
@@ -179,18 +179,19 @@ pub enum LifecycleOperation {
 /// An input of the event loop.
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// From a client.
+    /// A command from an API client.
     Command(Command),
-    /// The keeper reports that a process has exited.
+    /// The keeper (container shim) reports that a process has exited.
     Exited { id: String, exit: ProcessExit },
-    /// A launch has planned its host changes and waits until they are persisted.
+    /// A starting container's host setup steps have been planned. The start waits until the event loop has
+    /// persisted them.
     Planned {
         id: String,
         plan: Box<Plan>,
         ports: Vec<PortMapping>,
         recorded: std::sync::mpsc::SyncSender<Result<PersistedLaunch, RecordError>>,
     },
-    /// A launch has finished.
+    /// An attempt to start a container has succeeded or failed.
     Launched {
         id: String,
         result: Result<Launched, LaunchFailure>,
@@ -204,9 +205,9 @@ pub(crate) enum Input {
         changes: Box<HostConfig>,
         reply: Reply<()>,
     },
-    /// The result of a freeze.
+    /// The result of freezing a container's cgroup (pause).
     Froze { id: String, ticket: Ticket, done: bool },
-    /// The result of a thaw.
+    /// The result of thawing a container's cgroup (unpause).
     Thawed {
         id: String,
         ticket: Option<Ticket>,
@@ -220,7 +221,7 @@ pub(crate) enum Input {
     Network(NetworkInput),
     /// The result of renaming a container's directory for deletion.
     Hidden { id: String, done: bool },
-    /// The flush delay for unsaved records has expired.
+    /// Timer event: unsaved container records must now be written to disk.
     RecordsDue,
     /// The restart backoff has expired.
     RestartDue { id: String, number: u64 },
@@ -228,9 +229,10 @@ pub(crate) enum Input {
     GraceOver { id: String, number: u64 },
     /// A killed container has not exited; `exits` identifies the run.
     Stuck { id: String, exits: u64, reason: String },
-    /// A restarting container's registration grace period has expired; `exits` identifies the run.
+    /// A restarting container has not come back in time to stay registered in service discovery. The exit
+    /// count `exits` identifies the run.
     ReturnOverdue { id: String, exits: u64 },
-    /// A probe is due.
+    /// A container's next health probe is due.
     ProbeDue { id: String, number: u64 },
     /// A health check has finished.
     Probed {
@@ -241,16 +243,17 @@ pub(crate) enum Input {
     },
     /// A container has been deregistered and its connections drained.
     Drained { id: String, number: u64 },
-    /// A flapping container's hold-down has expired.
+    /// A flapping container's exclusion from service discovery has expired.
     DampingOver { id: String },
     /// Stop the event loop.
     Halt,
 }
 
-/// A container's record as persisted before its launch changes the host, and its user-defined networks.
+/// The container record that was persisted before host setup began, together with the container's
+/// user-defined networks.
 pub(crate) type PersistedLaunch = (Arc<Container>, Vec<Network>);
 
-/// A successful launch.
+/// The PID and start time of a successfully started container.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Launched {
     pub(crate) pid: i64,

@@ -43,9 +43,9 @@ pub(crate) enum Phase {
     Cleaning,
     /// Cleaned up and waiting for the restart backoff.
     Waiting,
-    /// Its files and records are being removed.
+    /// The container's files and records are being removed.
     Erasing,
-    /// Removed.
+    /// The container has been removed.
     Gone,
 }
 
@@ -70,7 +70,7 @@ pub(crate) enum Input {
     Remove { ticket: Ticket, force: bool },
     /// Wraps a stop or restart, deferring its signal until `Drained`.
     Drain(Box<Input>),
-    /// The run with this number has been deregistered and its connections drained.
+    /// The container has left service discovery and its connections have drained. Carries the run's generation number.
     Drained(u64),
     /// The launch succeeded.
     Launched,
@@ -80,28 +80,28 @@ pub(crate) enum Input {
     Exited,
     /// The process was killed but has not exited in time.
     Stuck,
-    /// The result of a freeze.
+    /// The result of freezing the container's cgroup (pause).
     Froze { ticket: Ticket, done: bool },
-    /// The result of a thaw.
+    /// The result of thawing the container's cgroup (unpause).
     Thawed { ticket: Option<Ticket>, done: bool },
-    /// The stop timeout of the run with this number has expired.
+    /// The stop timeout has expired. Carries the run's generation number, to detect a stale timer.
     GraceOver(u64),
     /// The exited process's host resources have been released.
     Cleaned,
-    /// The restart backoff with this number has expired.
+    /// The restart backoff has expired. Carries the timer's generation number, to detect a stale timer.
     RestartDue(u64),
-    /// Files and records are gone.
+    /// The container's files and records have been deleted.
     Erased,
-    /// Files could not be removed.
+    /// The container's files could not be deleted.
     EraseFailed,
 }
 
 /// How long a stop waits before sending `SIGKILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grace {
-    /// This many seconds.
+    /// Wait this many seconds before sending `SIGKILL`.
     Seconds(u64),
-    /// Indefinitely.
+    /// Wait indefinitely and never send `SIGKILL`.
     Endless,
 }
 
@@ -120,9 +120,9 @@ pub(crate) enum Effect {
     Freeze(Ticket),
     /// Thaw the container's cgroup; completes with `Thawed`.
     Thaw(Option<Ticket>),
-    /// Schedule `GraceOver(number)`.
+    /// Start the stop timeout timer, which delivers `GraceOver(number)` on expiry.
     ArmGrace { number: u64, seconds: u64 },
-    /// Schedule `RestartDue(number)`.
+    /// Start the restart backoff timer, which delivers `RestartDue(number)` on expiry.
     ArmRestart { number: u64, milliseconds: u64 },
     /// The pending restart has been cancelled.
     CancelRestart,
@@ -130,7 +130,7 @@ pub(crate) enum Effect {
     Clean,
     /// Remove files and records; completes with `Erased` or `EraseFailed`.
     Erase,
-    /// Complete a request.
+    /// Reply to the pending client request with this outcome.
     Outcome(Ticket, Outcome),
     /// Publish a container event.
     Emit(LifecycleEvent),
@@ -139,7 +139,7 @@ pub(crate) enum Effect {
 /// Container events that originate in the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LifecycleEvent {
-    /// The process runs.
+    /// The container's process has started.
     Started,
     /// A request to stop has been fulfilled.
     Stopped,
@@ -174,7 +174,7 @@ pub(crate) enum Outcome {
     FreezeFailed,
     /// The container is being removed.
     BeingRemoved,
-    /// Files could not be removed.
+    /// The container's files could not be deleted.
     EraseFailed,
     /// The container was killed but has not exited.
     Stuck,
@@ -185,9 +185,9 @@ pub(crate) enum Outcome {
 pub(crate) struct Lifecycle {
     phase: Phase,
     auto_remove: bool,
-    /// Numbers the runs, so that a late `GraceOver` of an earlier one does no harm.
+    /// Generation number of the current run, used to ignore a stop timeout left over from an earlier run.
     run_number: u64,
-    /// The current launch completes a restart request.
+    /// Whether the container is being started on behalf of a restart request.
     launch_is_restart: bool,
     restarts: RestartState,
     /// The current launch is a policy start or a restart, so the restart policy handles its failure.
@@ -206,7 +206,7 @@ pub(crate) struct Lifecycle {
     pending_signals: Vec<(i32, Option<u64>)>,
     /// A drain is in progress.
     draining: bool,
-    /// The request being handled must drain before it signals.
+    /// Whether the current stop or restart request must wait for connections to drain before its signal is sent.
     drains_first: bool,
     pause_state: PauseState,
     /// A stop or kill arrived during a freeze, so thaw as soon as that completes.

@@ -8,10 +8,11 @@ use crate::model::attachments::TargetAlias;
 use crate::model::container::Container;
 use crate::model::services::LinkedService;
 
-/// The linked container's variables that are not passed on.
+/// Environment variables of a link's target that are not exported to the linking container.
 const EXCLUDED_VARIABLES: [&str; 2] = ["HOME", "PATH"];
 
-/// Beyond this many ports only ranges get variables, since the kernel limits the environment to about 2 MiB.
+/// If a link's target has more ports than this, environment variables are generated only for port ranges, not
+/// for each port, since the kernel limits the environment to about 2 MiB.
 const MAX_INDIVIDUAL_PORTS: usize = 4096;
 
 /// A link as shown by inspect: `/db:/web/database`.

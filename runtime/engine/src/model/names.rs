@@ -21,7 +21,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// The id that holds a name.
+    /// The ID of the container that has this name.
     pub(crate) fn id_by_name(&self, name: &str) -> Option<&str> {
         self.by_name.get(name).map(String::as_str)
     }

@@ -58,10 +58,12 @@ const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 /// The kernel's length limit for interface names.
 const MAX_INTERFACE_NAME_LEN: usize = 15;
 
-/// The default bridge reserves an address for its DNS server only in a /24 or larger subnet.
+/// The default bridge network reserves an address for the embedded DNS server only if its prefix length is at
+/// most this (a /24 or larger subnet).
 const MAX_PREFIX_LEN_FOR_DNS: u8 = 24;
 
-/// New bridges start with up to this many characters of the default bridge's name, to show which engine owns them.
+/// Maximum number of characters of the default bridge's name used to prefix a new bridge's name. The prefix
+/// shows which engine owns the bridge.
 const INTERFACE_PREFIX_LEN: usize = 12;
 
 /// A network.
@@ -519,7 +521,8 @@ fn ipv6_at_same_offset(ipv6: &Ipv6NetworkConfig, (network, _): (Ipv4Addr, u8), a
     let at = |offset: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(offset));
     let candidate = at(u128::from(offset));
     if candidate == ipv6.gateway {
-        // Use the IPv4 gateway's offset, which no container has.
+        // The candidate is the IPv6 gateway's address, so use offset 1 instead: that is the IPv4 gateway's
+        // offset, which no container has.
         at(1)
     } else {
         candidate

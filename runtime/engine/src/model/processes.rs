@@ -36,7 +36,7 @@ pub(crate) struct Process {
     threads: u64,
     /// Start time, relative to boot.
     pub(crate) started: u64,
-    /// Bytes.
+    /// Virtual memory size in bytes.
     virtual_size: u64,
     resident: u64,
     uid: u32,
@@ -56,7 +56,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// From `/proc/stat` and `/etc/passwd`.
+    /// Reads the boot time and user names from the contents of `/proc/stat` and `/etc/passwd`.
     pub(crate) fn new(stat: &str, passwd: &str, memory: u64, now: i64) -> Self {
         let booted = stat.lines().find_map(|line| line.strip_prefix("btime "));
         Self {
@@ -87,7 +87,7 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
     let (head, rest) = stat.rsplit_once(')')?;
     let (pid, name) = head.split_once('(')?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
-    // Fields are numbered from 3 on, as in proc(5).
+    // Use the field numbers of proc(5): the first field after the process name is number 3.
     let unsigned = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     let signed = |number: usize| fields.get(number - 3)?.parse::<i64>().ok();
     let line = |key: &str| {

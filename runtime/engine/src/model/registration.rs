@@ -1,4 +1,4 @@
-//! The announcer's acknowledgements of the engine's registration lists.
+//! Acknowledgements from the announcer, the task that writes the engine's service discovery registrations to the store.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,33 +7,34 @@ use tokio::sync::watch;
 
 pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 
-/// The last list that the announcer processed; `None` without an announcer.
+/// The result of the last attempt to write the service registrations to the store; `None` if no announcer
+/// task is running to write them.
 pub(crate) type LastAnnounceResult = Option<AnnounceResult>;
 
-/// The announcer's result for a registration list.
+/// The result of writing a list of service registrations to the store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AnnounceResult {
     pub(crate) registrations: Registrations,
     /// The store was unavailable, so the list's changes are not written.
     pub(crate) store_unavailable: bool,
-    /// A start has already timed out waiting for the next result.
+    /// Whether a container start has already timed out waiting for the next write of registrations to the store.
     pub(crate) wait_timed_out: Arc<AtomicBool>,
 }
 
-/// Hands out a [`Confirmation`] to each successive announcer.
+/// Creates a [`Confirmation`] each time an announcer (the task that writes service registrations to the store) starts.
 #[derive(Debug, Clone)]
 pub struct Confirmations(pub(crate) Arc<watch::Sender<LastAnnounceResult>>);
 
 impl Confirmations {
-    /// Attaches the current announcer.
+    /// Returns the handle through which a newly started announcer task reports its writes to the store.
     #[must_use]
     pub fn attach_announcer(&self) -> Confirmation {
         Confirmation::new(Arc::clone(&self.0))
     }
 }
 
-/// Lets the announcer acknowledge registration lists. While it exists, starts and stops of registered
-/// containers briefly wait for that.
+/// Handle through which the announcer task reports that it has written service registrations to the store.
+/// While the handle exists, starts and stops of registered containers briefly wait for that report.
 #[derive(Debug)]
 pub struct Confirmation(Arc<watch::Sender<LastAnnounceResult>>);
 

@@ -11,24 +11,25 @@ const MAX_DELAY_MS: u64 = 60_000;
 /// Maximum delay after a failed start. Retrying is cheap, and the cause (a full disk, a missing file) may clear soon.
 const MAX_START_RETRY_DELAY_MS: u64 = 15_000;
 
-/// Retry delay while the container is fenced.
+/// Delay between start attempts while the container is fenced, that is, barred from running because another
+/// host may take it over.
 const FENCED_DELAY_MS: u64 = 2_000;
 
-/// A run this long resets the backoff.
+/// A container that stays up this long has its restart backoff reset.
 const STABLE_RUN_NANOS: i64 = 10_000_000_000;
 
 /// A restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     Never,
-    /// With the maximum retry count; 0 means unlimited.
+    /// Restart after a failure, at most this many times; 0 means unlimited.
     OnFailure(u64),
     Always,
     UnlessStopped,
 }
 
 impl Policy {
-    /// Unknown policy names were already rejected.
+    /// Converts Docker's `RestartPolicy`. Unknown policy names have already been rejected by request validation.
     pub(crate) fn from_api(policy: &RestartPolicy) -> Self {
         match policy.name.as_str() {
             "always" => Self::Always,

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// Resolves to whether a held container may start.
+/// A future that resolves to whether a container whose start was deferred may start.
 pub type StartDecision = Pin<Box<dyn Future<Output = bool> + Send>>;
 
-/// Knows which containers may have moved while the engine was down.
+/// Lets the cluster delay or veto container starts, since containers may have moved to another host while the
+/// engine was down.
 pub trait StartGate: Debug + Send + Sync {
     /// Called before the engine starts this container at boot. `None` lets it start immediately.
     fn defer_start(&self, id: &str) -> Option<StartDecision>;
@@ -19,7 +20,8 @@ pub trait StartGate: Debug + Send + Sync {
     /// it was running under the previous engine and did not exit cleanly.
     fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
 
-    /// Whether the cluster has placed a container. One that a client has stopped then stays stopped, also with `--restart always`.
+    /// Whether the container was scheduled by the cluster. Such a container stays stopped after a manual
+    /// stop, even with `--restart always`.
     fn is_placed(&self, id: &str) -> bool;
 
     /// Whether prune must keep a stopped container because it is moving or waiting to start.
@@ -28,14 +30,15 @@ pub trait StartGate: Debug + Send + Sync {
     /// Whether the container is being stopped for a move to another host, and so must not start here.
     fn is_moving_away(&self, id: &str) -> bool;
 
-    /// The settings or the state of a container have changed, perhaps without an event.
+    /// Notifies the cluster that a container's settings or state have changed, including changes that emit no
+    /// Docker event.
     fn on_container_changed(&self, id: &str);
 
     /// Called once the engine has started the container or decided not to.
     fn on_start_decided(&self, id: &str);
 
-    /// Fencing deadline of a container that must never run twice, as time since boot. It is killed then and
-    /// cannot start afterwards.
+    /// Fencing deadline, as time since boot, of a container that must never run on two hosts at once. At the
+    /// deadline the container is killed and can no longer start.
     fn fencing_deadline(&self, id: &str) -> Option<Duration>;
 
     /// Watches all fencing deadlines as they are extended. A container removed from the map keeps running without one.

@@ -12,13 +12,15 @@ use crate::model::inputs::LifecycleOperation;
 use crate::model::start_gate::StartGate;
 use crate::service::handle::Handle;
 
-/// After this long a container starts anyway, so that an unhealthy dependency cannot keep the rest down.
+/// How long a container waits for its dependencies at engine startup before it starts anyway, so that an
+/// unhealthy dependency cannot block it forever.
 const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often dependencies are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts run concurrently because each mostly waits for the disk and the store.
+/// Maximum number of containers started at once. Concurrency helps because a start mostly waits for the disk
+/// and the store.
 const MAX_CONCURRENT_STARTS: usize = 4;
 
 /// Starts the containers, oldest first. Those with dependencies or held by the `StartGate` wait independently
@@ -46,7 +48,8 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         let dependents = all.iter().filter(|container| depends_on_other_containers(container));
         let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();
         let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
-        // A container with links or shared namespaces starts a new batch, so that older ones are running by then.
+        // A container with links or shared namespaces begins a new batch, so that the older containers it
+        // depends on have been started first.
         for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
             let starts = stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
             starts.await;

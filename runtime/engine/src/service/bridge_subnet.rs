@@ -25,8 +25,8 @@ const LEGACY_SUBNET: Subnet = Subnet {
     prefix_len: 16,
 };
 
-/// Pools that a new engine searches in order, avoiding Docker's first subnets. Each subnet has four times as
-/// many addresses as a Linux bridge has ports.
+/// Address pools searched in order for the default bridge's subnet. They avoid the subnets that Docker
+/// allocates first. A /20 is ample: it has four times as many addresses as a Linux bridge can have ports.
 const POOLS: [AddressPool; 2] = [
     AddressPool::new([172, 24, 0, 0], 13, 20),
     AddressPool::new([192, 168, 0, 0], 16, 20),
@@ -76,14 +76,15 @@ fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet,
         });
     }
     let taken = taken_subnets().map_err(failed)?;
-    // Only versions without pools, which preferred the legacy subnet, could lose the file.
+    // Only old Berth versions could leave the subnet file empty, and they preferred the legacy subnet, so try
+    // that first.
     if is_lost && is_free(LEGACY_SUBNET, &taken) {
         return Ok(LEGACY_SUBNET);
     }
     let machine = MACHINE_ID_PATHS
         .iter()
         .find_map(|path| machine_id(&fs::read_to_string(path).ok()?));
-    // A random fallback is fine, because the result is saved.
+    // Without a machine ID, start from a random offset. The subnet is still stable, because it is saved.
     let start = start_offset(&machine.unwrap_or_else(new_id), &config.bridge);
     let pools = match &config.address_pools[..] {
         [] => &POOLS[..],
@@ -98,8 +99,8 @@ fn machine_id(text: &str) -> Option<String> {
     is_valid.then(|| id.to_owned())
 }
 
-/// The search offset. It includes the bridge name, so that a stopped engine's subnet is not taken by another
-/// engine on the host.
+/// Where the search for a free subnet starts: a hash of the machine ID and the bridge name. Engines on one
+/// host thus start at different offsets and avoid taking a stopped engine's subnet.
 fn start_offset(machine: &str, bridge: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (machine, bridge).hash(&mut hasher);
@@ -111,7 +112,8 @@ fn choose_free_subnet(pools: &[AddressPool], taken: &[UsedSubnet], start: u64) -
     let subnets = pools.iter().flat_map(|pool| pool.subnets(start));
     let mut subnets = subnets.map(|(network, prefix_len)| Subnet { network, prefix_len });
     let preferred = subnets.clone().next().unwrap_or(LEGACY_SUBNET);
-    // If all are taken, return the first; it fails later with the name of the conflicting interface.
+    // If all subnets are in use, return the first anyway. Bridge setup then fails with an error that names
+    // the conflicting interface.
     subnets.find(|subnet| is_free(*subnet, taken)).unwrap_or(preferred)
 }
 

@@ -93,8 +93,8 @@ impl Engine {
         let settings = config.clone();
         let prepared = tokio::task::spawn_blocking(move || {
             let mut prepared = prepare(&settings, runtime, weak)?;
-            // Publish before the list has readers: an announcer that saw it empty would deregister the
-            // adopted containers.
+            // Publish the registrations before anything subscribes: an initially empty list would remove the
+            // already running containers from service discovery.
             prepared.event_loop.publish_registrations();
             Ok::<_, EngineError>(prepared)
         });
@@ -146,7 +146,7 @@ impl Engine {
         self.handle.actions.shared.resolvers.container_addresses()
     }
 
-    /// The channel on which the announcer acknowledges registrations.
+    /// The channel on which the announcer task reports that it has written service registrations to the store.
     #[must_use]
     pub fn confirmations(&self) -> Confirmations {
         Confirmations(Arc::clone(&self.confirmed))
@@ -243,7 +243,8 @@ async fn remove_all(handle: Handle, ids: Vec<String>) {
 fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
-    // A hidden setting for tests that never run this image: a small program saves copying and hashing the binary.
+    // Undocumented override for tests that never run the built-in image: a small stub program avoids copying
+    // and hashing the whole `berth` binary.
     let stub = std::env::var_os("BERTH_TEST_BUILTIN_PROGRAM").map(std::path::PathBuf::from);
     images.with_builtin(stub.as_ref().unwrap_or(&config.executable), BUILTIN_IMAGE_NAME)
 }
@@ -381,7 +382,8 @@ fn open_launcher(
     let on_report = move |report: KeeperEvent| {
         let KeeperEvent::Exited { id, exit } = report;
         if let Some(inputs) = inputs.upgrade() {
-            // If the event loop is behind, this applies backpressure to the keeper; no exit is lost.
+            // If the event loop's queue is full, this blocks further reports from the keeper (container
+            // shim), so no exit is lost.
             drop(inputs.blocking_send(Input::Exited {
                 id,
                 exit: actions::process_exit(&exit),

@@ -110,37 +110,37 @@ impl EngineHandle {
         &self.events
     }
 
-    /// Connection slots of the engine's userland proxies.
+    /// The limits on concurrent connections through the engine's userland proxies.
     #[must_use]
     pub fn relay_slots(&self) -> &RelaySlots {
         self.actions.shared.relays.slots()
     }
 
-    /// Containers.
+    /// The API for container operations.
     #[must_use]
     pub fn containers(&self) -> Containers<'_> {
         Containers(self)
     }
 
-    /// Exec instances.
+    /// The API for exec operations.
     #[must_use]
     pub fn execs(&self) -> Execs<'_> {
         Execs(self)
     }
 
-    /// Images.
+    /// The API for image operations.
     #[must_use]
     pub fn images(&self) -> Images<'_> {
         Images(self)
     }
 
-    /// Networks.
+    /// The API for network operations.
     #[must_use]
     pub fn networks(&self) -> Networks<'_> {
         Networks(self)
     }
 
-    /// Volumes.
+    /// The API for volume operations.
     #[must_use]
     pub fn volumes(&self) -> Volumes<'_> {
         Volumes(self)

@@ -67,7 +67,7 @@ pub(crate) struct EventLoop {
     pub(crate) actions: Actions,
     pub(crate) events: Arc<Events>,
     pub(crate) registrations: watch::Sender<Registrations>,
-    /// The announcer's latest acknowledgement of the registrations.
+    /// The result of the latest attempt to write the service registrations to the store.
     pub(crate) confirmed: watch::Receiver<LastAnnounceResult>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
     /// Replies waiting for the next fsync.
@@ -76,9 +76,9 @@ pub(crate) struct EventLoop {
     pub(crate) closed: bool,
     /// The state last published to the DNS resolvers.
     pub(crate) dns_state: DnsState,
-    /// The state last published to the announcer.
+    /// Bookkeeping for publishing the containers' service discovery registrations.
     pub(crate) announced: RegistrationTracker,
-    /// The `RecordsDue` timer is armed.
+    /// Whether the timer for a delayed flush of the records (`RecordsDue`) is running.
     pub(crate) records_due: bool,
 }
 
@@ -88,9 +88,9 @@ pub(crate) struct Entry {
     pub(crate) container: Arc<Container>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
-    /// The container is waiting for its start at engine startup.
+    /// Whether the container is still queued to be started as part of engine startup.
     pub(crate) is_due: bool,
-    /// An exit that arrived before `Launched`.
+    /// A process exit reported before the start's own result (`Launched`); it is handled after that result.
     pub(crate) early_exit: Option<ProcessExit>,
     /// The kind of the last launch failure, for the clients waiting on that launch.
     pub(crate) failed: Option<LaunchFailureKind>,
@@ -104,13 +104,13 @@ pub(crate) struct Entry {
     pub(crate) probe_generation: u64,
     /// The pending removal includes anonymous volumes.
     pub(crate) drops_volumes: bool,
-    /// The previous run's registration, kept while the container restarts.
+    /// The previous run's service discovery registration, kept while the container restarts.
     pub(crate) retained_registration: Option<Arc<Registration>>,
     /// Flap damping for health changes.
     pub(crate) damping: Damping,
     /// Flap damping for crash loops.
     pub(crate) exit_damping: Damping,
-    /// The last published registration.
+    /// The container's last published service discovery registration.
     pub(crate) listed: Option<Arc<Registration>>,
 }
 
@@ -211,7 +211,7 @@ impl EventLoop {
                 recorded,
             } => {
                 let planned = self.persist_launch_plan(&id, *plan, ports);
-                // The launch may have been abandoned.
+                // Ignore a send error: the thread starting the container may have stopped waiting.
                 let _ = recorded.send(planned);
             }
             Input::Launched {
@@ -242,7 +242,7 @@ impl EventLoop {
                 self.records_due = false;
                 self.flush();
             }
-            // Leave the restart to the next engine.
+            // The engine is shutting down, so the container is not restarted until the engine starts again.
             Input::RestartDue { .. } if self.closed => {}
             Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
             Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
@@ -321,7 +321,7 @@ impl EventLoop {
         };
         let was_restarting = entry.container.run.status == Status::Restarting;
         change(Arc::make_mut(&mut entry.container));
-        // Docker has no event for entering or leaving the `restarting` state.
+        // Notify the cluster directly, because Docker has no event for entering or leaving the `restarting` state.
         if was_restarting != (entry.container.run.status == Status::Restarting)
             && let Some(gate) = &self.actions.shared.gate
         {
@@ -335,8 +335,8 @@ impl EventLoop {
         self.records.save(&self.containers[id].container)
     }
 
-    /// Like `update`, but no reply waits for the fsync. For state that the next engine can rediscover, even
-    /// after a power loss.
+    /// Like `update`, but replies do not wait for an fsync. Use it for state that a restarted engine can
+    /// rediscover, even after a power loss.
     fn update_without_sync(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
         self.update_in_memory(id, change);
         let noted = self.records.save_without_sync(&self.containers[id].container);
@@ -358,7 +358,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Process state changes cannot be rolled back, so a failed write is only logged.
+    /// Logs a failure to save a container's record. Nothing more is done, because a process's start or exit
+    /// cannot be rolled back.
     fn log_unsaved(&self, id: &str, saved: Result<(), RecordError>) {
         if let Err(error) = saved {
             tracing::error!(container = id, %error, "container record could not be written");

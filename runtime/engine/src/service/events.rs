@@ -26,7 +26,7 @@ pub struct Events(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// For `since`, the oldest first.
+    /// Recent events, oldest first, replayed to requests with a `since` parameter.
     history: VecDeque<Arc<EventMessage>>,
     listeners: Vec<Listener>,
 }

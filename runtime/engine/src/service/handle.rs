@@ -124,7 +124,7 @@ impl Handle {
         .await
     }
 
-    /// `sets_networks`: the request also replaces the networks and links.
+    /// Replaces a container's `HostConfig` before a start. With `sets_networks`, also replaces its networks and links.
     pub(crate) async fn configure(
         &self,
         reference: &str,

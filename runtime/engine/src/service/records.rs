@@ -37,7 +37,7 @@ pub(crate) struct Records {
     journal: Journal,
     /// A write since the last fsync must be made durable.
     needs_sync: bool,
-    /// No records existed before this start.
+    /// Whether the data directory had no records when the engine started.
     are_new: bool,
 }
 
@@ -87,7 +87,8 @@ impl Records {
         self.read(Kind::Network)
     }
 
-    /// Skips records that cannot be parsed, but keeps them for a version that can.
+    /// Reads all records of one kind. Unparsable records are skipped but not deleted, since another Berth
+    /// version may be able to read them.
     fn read<T: DeserializeOwned>(&self, kind: Kind) -> Result<Vec<T>, RecordError> {
         let read = |(id, document): (String, Vec<u8>)| {
             let read = serde_json::from_slice(&document);
@@ -107,7 +108,7 @@ impl Records {
         self.journal.has(&key(Kind::Network, id))
     }
 
-    /// Whether no records existed before this start.
+    /// Whether the data directory had no records when the engine started.
     pub(crate) fn is_newly_created(&self) -> bool {
         self.are_new
     }
@@ -118,7 +119,7 @@ impl Records {
         self.save_without_sync(container)
     }
 
-    /// Like `save`, but requests no fsync. For state that the next engine can rediscover.
+    /// Like `save`, but requests no fsync. Use it for state that a restarted engine can rediscover.
     pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = serialize_record(Kind::Container, &container.id, container)?;
         self.journal.write(key(Kind::Container, &container.id), Some(document))
@@ -155,8 +156,8 @@ impl Records {
         self.needs_sync
     }
 
-    /// Makes all writes durable with one fsync. After a failure they are rewritten with the next change, but
-    /// waiting clients must get the error.
+    /// Makes all writes durable with one fsync. If that fails, the writes are retried with the next change,
+    /// but the caller must still report the error to waiting clients.
     pub(crate) fn sync(&mut self) -> Result<(), RecordError> {
         self.needs_sync = false;
         self.journal.sync()
@@ -251,9 +252,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
         create_v1_data_dir(data_dir);
-        // Left by a start on a full disk.
+        // An unfinished sled snapshot, as left by an engine that started on a full disk.
         fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
-        // Left by an interrupted migration.
+        // A partial journal, as left by an interrupted migration.
         let mut half = Journal::open(&data_dir.join(JOURNAL_DIR)).expect("opened");
         half.try_write(key(Kind::Network, "half"), network("half", "half"))
             .expect("written");

@@ -1,4 +1,5 @@
-//! Startup recovery: reconciles the records with the keeper's processes.
+//! Startup recovery: reconciles the stored container records with the processes that the keeper (container
+//! shim) reports.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub(crate) struct Recovered {
     pub(crate) orphans: Vec<String>,
 }
 
-/// Reconciles the records with the keeper. Runs before the event loop; may block.
+/// Reconciles the stored container records with the processes that the keeper (container shim) reports. Runs
+/// before the event loop; may block.
 pub(crate) fn recover(
     records: &mut Records,
     adopted: Vec<AdoptedContainer>,
@@ -45,7 +47,8 @@ pub(crate) fn recover(
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
         let before = container.run.clone();
-        // A container without a stored plan should not be running, so treat its process as a stray.
+        // The launch plan is saved before every start, so a container without one should not be running.
+        // Leave its process to `handle_strays`.
         let process = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
         if before.plan.is_some() {
             for (volume, _) in container.volumes() {
@@ -94,7 +97,7 @@ pub(crate) fn recover(
         entry.is_due = recovered.due.last() == Some(&entry.container.id);
         recovered.containers.insert(entry.container.id.clone(), entry);
     }
-    // Hidden directories that have no record.
+    // Finish deleting directories that were renamed for removal and whose container record is already gone.
     for id in removed {
         actions.erase(&id, false);
     }
@@ -117,7 +120,7 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     run.started_at != 0 && (starts(false) || resumes() || starts(ran))
 }
 
-/// Handles the keeper's processes that match no record.
+/// Handles processes that the keeper (container shim) reports but that match no container record.
 fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions, recovered: &mut Recovered) {
     for stray in adopted.into_values() {
         if stray.parent_container.is_some() {
@@ -142,7 +145,8 @@ fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions,
     }
 }
 
-/// Whether a removal was interrupted, or an auto-remove container has had a start attempt.
+/// Whether a stopped container must be removed at startup: its removal was interrupted, or it has `--rm` and
+/// a start was attempted.
 fn must_remove(status: Status, auto_remove: bool, before: &Run) -> bool {
     let was_started = before.plan.is_some() || before.started_at != 0 || !before.error.is_empty();
     status == Status::Removing || (auto_remove && was_started)

@@ -19,8 +19,8 @@ pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted:
             continue;
         };
         let (mut container, networks) = copy;
-        // The backup predates the last start. Recovery detects whether it is still running; otherwise the
-        // exit code is unknown and a manual stop is assumed.
+        // The backup was written before the container last started, so its run state is stale. Assume a
+        // manual stop with an unknown exit code; recovery corrects this if the container is still running.
         let run = &mut container.run;
         run.status = Status::Exited;
         run.exit_code = UNKNOWN_EXIT_CODE;
@@ -81,7 +81,7 @@ mod tests {
             fs::create_dir_all(directories.path_of(id)).unwrap();
             directories.write_record_backup(&container(id), &[]).unwrap();
         }
-        // Containers of older engines have no backup.
+        // Containers created by older engine versions have no backup of their record.
         fs::create_dir_all(directories.path_of("old")).unwrap();
         let adopted = AdoptedContainer {
             id: "runs".to_owned(),

@@ -18,7 +18,7 @@ pub(crate) struct StartupClaims {
     pub(crate) claims: EngineDirectoryLocks,
     pub(crate) subnet: Subnet,
     pub(crate) resources: HostResources,
-    /// This engine's keeper, if its socket was deleted.
+    /// This engine's keeper (container shim), if it is still running but its socket file was deleted.
     pub(crate) lost_keeper: Option<RunningKeeper>,
     pub(crate) keeper_dir: PathBuf,
     /// Held until this engine's resources are visible to other engines.
@@ -44,7 +44,8 @@ impl StartupClaims {
             cgroup_parent: config.cgroup_parent.clone(),
             subnet: String::new(),
         };
-        // Check before a subnet is saved, since it could be read from another engine's bridge.
+        // Check for conflicts before selecting and saving a subnet, which could otherwise be copied from a
+        // bridge that belongs to another engine.
         claims::check_resource_conflicts(&resources, &keeper_dir, &keepers)?;
         let subnet = bridge_subnet(config)?;
         resources.subnet = subnet.to_string();

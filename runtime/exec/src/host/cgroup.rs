@@ -24,7 +24,7 @@ const MAX_DEPTH: usize = 16;
 /// Files that must be initialised in a new cpuset cgroup.
 const CPUSET_FILES: [&str; 2] = ["cpuset.cpus", "cpuset.mems"];
 
-/// Creates a cgroup. An existing container cgroup is left over from a failed launch, and is recreated.
+/// Creates a cgroup. If a container's cgroup already exists, it is a leftover of a failed start and is recreated.
 pub(super) fn create(path: &Path, shared: bool) -> Result<(), ExecError> {
     let failed = ExecError::path("creating cgroup", path);
     match fs::create_dir(path) {

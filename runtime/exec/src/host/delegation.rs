@@ -9,14 +9,14 @@ use rustix::io::Errno;
 use super::cgroup::write;
 use crate::error::ExecError;
 
-/// Leaf cgroup for processes that prevent enabling controllers, such as those in the root cgroup when running
-/// inside a container.
+/// Name of the child cgroup into which the root cgroup's processes are moved, as when Berth itself runs in a
+/// container. cgroup v2 cannot enable controllers for the children of a cgroup that has processes.
 const LEAF_CGROUP: &str = "berth-host";
 
 /// The file that lists a cgroup's processes.
 const CGROUP_PROCS: &str = "cgroup.procs";
 
-/// Several passes are needed, because new processes may appear while others are being moved.
+/// Maximum passes when moving a cgroup's processes to a child cgroup. New processes may appear during a pass.
 const MAX_MOVE_PASSES: u32 = 5;
 
 /// Whether the warning about an unavailable controller has been logged.

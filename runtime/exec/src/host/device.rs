@@ -10,7 +10,7 @@ use berth_plan::{DeviceKind, DeviceRule};
 use crate::error::ExecError;
 use crate::sys::{self, Instruction};
 
-/// More rules are not useful, and the BPF verifier would reject the program.
+/// Maximum device rules per container. More are not useful, and the BPF verifier would reject the program.
 const MAX_RULES: usize = 256;
 
 pub(super) fn write_rules(directory: &Path, rules: &[DeviceRule]) -> Result<(), ExecError> {

@@ -43,7 +43,7 @@ impl Freezer {
         }
     }
 
-    /// Returns when every process has stopped.
+    /// Freezes the cgroup and waits until every process in it has stopped.
     pub(crate) fn freeze(&self) -> Result<(), ExecError> {
         let started = Instant::now();
         let mut last_attempt = started;

@@ -68,12 +68,13 @@ impl PendingNetwork {
         Ok(())
     }
 
-    /// `None` before [`PendingNetwork::wait_for_namespaces`].
+    /// The new namespaces; `None` until [`PendingNetwork::wait_for_namespaces`] has returned.
     pub(crate) fn namespaces(&self) -> Option<&NewNamespaces> {
         self.namespaces.as_ref()
     }
 
-    /// The pipe on which the stage waits for the interface, or `None` once setup has finished.
+    /// The pipe on which the container setup process waits for the network interface, or `None` once network
+    /// setup has finished.
     pub(crate) fn ready_pipe(&self) -> Option<BorrowedFd<'_>> {
         self.worker.as_ref()?;
         Some(self.namespaces.as_ref()?.gate.as_fd())
@@ -98,7 +99,7 @@ fn create(
     let (users, owned) = created.map(|created| (created.users, created.network)).unzip();
     netlink::set_up_namespace(endpoint, owned, |network| {
         let network = network.try_clone_to_owned();
-        // The receiver outlives this thread.
+        // The send cannot fail, because the receiver outlives this thread.
         drop(sender.send(network.map(|network| NewNamespaces { network, users, gate })));
     })?;
     opener.open();

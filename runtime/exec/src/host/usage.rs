@@ -20,7 +20,7 @@ const NANOS_PER_MICRO: u64 = 1_000;
 pub struct Usage {
     /// CPU time.
     pub cpu: CpuUsage,
-    /// Memory.
+    /// Memory usage and limit.
     pub memory: MemoryUsage,
     /// Current number of processes and threads.
     pub pids: u64,
@@ -51,7 +51,7 @@ pub struct CpuUsage {
     pub throttled_time: u64,
 }
 
-/// Memory, in bytes.
+/// Memory usage of a cgroup, in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
     /// Current usage, including the page cache.

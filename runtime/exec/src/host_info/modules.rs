@@ -31,7 +31,7 @@ const SELINUX_POLICY_DIR: &str = "/etc/selinux";
 const DEFAULT_PROCESS_CONTEXT: &str = "system_u:system_r:container_t:s0";
 const DEFAULT_FILE_CONTEXT: &str = "system_u:object_r:container_file_t:s0";
 
-/// Maximum bytes read from any of these files.
+/// Maximum bytes read from an AppArmor or SELinux status or configuration file.
 const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
 fn read(path: &Path) -> Option<String> {

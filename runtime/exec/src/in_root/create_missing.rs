@@ -127,7 +127,8 @@ impl<'a> RelativePath<'a> {
             let end = self.component_end(start);
             let parent = self.open(start.saturating_sub(1), OFlags::DIRECTORY)?;
             self.with_cstr(start, end, |name| match mkdirat(&parent, name, mode) {
-                // Overrides the umask. Not by name: a container that shares the volume may have swapped in a symlink.
+                // Set the mode explicitly to override the umask. Use `fchmod`, not the path: a container that
+                // shares the volume may have replaced the directory with a symlink.
                 Ok(()) => {
                     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                     rustix::fs::fchmod(rustix::fs::openat(&parent, name, flags, Mode::empty())?, mode)

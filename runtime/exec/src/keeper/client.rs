@@ -1,4 +1,4 @@
-//! Attached clients.
+//! Clients attached to a container's stdin, stdout and stderr.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ const MAX_CLIENTS: usize = 2048;
 /// catches up or disconnects. The process blocks as on a full pipe; others are unaffected.
 const BACKPRESSURE_BYTES: usize = 256 * 1024;
 
-/// A full close looks like a half-close at first. It counts as EOF on stdin only if the client stays
-/// connected for this long.
+/// How long a client must stay connected after shutting down its write side for that to count as EOF on the
+/// container's stdin. The delay is needed because a disconnect looks like a half-close at first.
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -45,8 +45,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Whether this client applies backpressure to the process. A draining client does not block a later
-    /// process with the same ID.
+    /// Whether this client has so much output queued that reading from process `id` must pause. A client
+    /// still receiving an exited process's output never blocks a new process with the same ID.
     pub(super) fn blocks_output_of(&self, id: &str) -> bool {
         self.id == id && !self.draining && self.pending.len() > BACKPRESSURE_BYTES
     }

@@ -24,12 +24,12 @@ const EXIT_TIMEOUT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// A container's lifecycle phase.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// The stage has not reported success or failure yet.
+    /// The container setup process has not reported success or failure yet.
     Starting {
         /// ID of the start request to respond to, or `None` if the daemon has disconnected.
         number: Option<u64>,
         report: WatchedFd,
-        /// The stage has finished setup and is about to exec.
+        /// The container setup process has finished its steps and is about to exec the command.
         ready: bool,
         /// The tracked process is the one that will exec the command, not an intermediate process.
         is_final_process: bool,
@@ -112,7 +112,7 @@ pub(super) struct Container {
     pub(super) oom_counter: Option<PathBuf>,
     /// The OOM kill count when the process started.
     pub(super) oom_before: u64,
-    /// The kill deadline, as time since boot.
+    /// When the container must be killed (its fencing deadline), as time since boot.
     pub(super) kill_deadline: Option<Duration>,
     /// Kills the container if the keeper dies. Present only while there is a kill deadline.
     pub(super) watchdog: Option<sys::Watchdog>,
@@ -156,8 +156,8 @@ impl Container {
         self.signal(SIGKILL);
     }
 
-    /// Starts the watchdog. A container with a kill deadline must not outlive the keeper, so it is killed if
-    /// this fails.
+    /// Starts a watchdog that kills the container if the keeper dies and so cannot enforce its kill deadline.
+    /// If the watchdog cannot start, the container is killed now.
     pub(super) fn start_watchdog(&mut self) {
         if let Some(process) = self.process.as_ref().filter(|_| self.kill_deadline.is_some()) {
             self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())
@@ -230,7 +230,8 @@ impl Container {
         }
     }
 
-    /// Appends complete records to the log, if there is one. Returns true if a dropped-lines notice is pending.
+    /// Appends complete records to the container's log, if it has one. Returns true if lines were dropped and
+    /// the notice about that is still unwritten.
     pub(super) fn append_to_log(&mut self, records: &[u8]) -> bool {
         let Some(log) = &mut self.log else {
             return false;

@@ -56,10 +56,11 @@ impl Keeper {
         if let Some(daemon) = self.daemon.take() {
             self.poller.unwatch(daemon.socket.as_fd(), daemon.token);
         }
-        // Pending request IDs mean nothing to the next daemon.
+        // Abandon the starts in progress: their request IDs would be meaningless to the next daemon that connects.
         self.containers.values_mut().for_each(Container::abandon_start);
         if self.containers.is_empty() {
-            // The containers that these clients wait for will never be started.
+            // Disconnect clients that attached ahead of a start: with the daemon gone, their containers will
+            // never start.
             self.clients.clear();
         }
     }

@@ -1,5 +1,5 @@
-//! Keeps low descriptor numbers free for those passed to a stage, so that it inherits no descriptors of other
-//! containers.
+//! Keeps low file descriptor numbers free for the descriptors passed to a container setup process, so that it
+//! can inherit only the low range and none of other containers' descriptors.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 

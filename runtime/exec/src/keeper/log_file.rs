@@ -17,8 +17,8 @@ use crate::log::{LineCount, LineSplitter, Stream, count_newlines, rfc3339};
 /// The permission bits of a new log.
 const MODE: u32 = 0o640;
 
-/// How often to retry the dropped-lines notice while the container writes nothing. Each attempt can be slow
-/// on a full disk.
+/// How often to retry logging the notice that lines were dropped, while the container writes nothing. Each
+/// attempt can be slow on a full disk.
 const NOTICE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The current log file and its rotation state.
@@ -96,7 +96,8 @@ impl LogFile {
         self.lost.is_some()
     }
 
-    /// Retries the dropped-lines notice, unless it was tried recently. Returns false while it is still pending.
+    /// Retries logging the notice that lines were dropped, unless that was tried recently. Returns false
+    /// while the notice is still unwritten.
     pub(super) fn retry_loss_notice(&mut self, now: Instant) -> bool {
         if self
             .lost
@@ -105,7 +106,7 @@ impl LogFile {
         {
             return false;
         }
-        // A deleted log file needs no notice.
+        // If the log file has been deleted, there is no need to report the dropped lines in it.
         self.write_loss_notice() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
     }
 
@@ -195,7 +196,7 @@ impl LogFile {
         let mut name = OsString::from(&self.path);
         name.push(".new");
         let file = open(Path::new(&name))?;
-        // Record the line count before readers can open the file.
+        // Store the number of lines in earlier log files on the new file before the rename makes it visible to readers.
         let lines = self.lines.start_next_file(&file);
         fs::rename(&name, &self.path)?;
         self.file = file;
@@ -273,7 +274,7 @@ mod tests {
         assert!(!log.has_unreported_loss());
         let missing = "berth: 3 lines are missing here: No space left on device (os error 28)\n";
         assert_eq!(messages(&path), ["1", missing, "5"]);
-        // The notice must also be written when the container produces no more output.
+        // The notice about dropped lines must be written even if the container produces no more output.
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"6\n");
         log.file = open(&path).unwrap();

@@ -1,19 +1,20 @@
 //! Reaps child processes whose PIDs were never reported to the keeper.
 //!
-//! A stage can be killed, usually by the OOM killer, after forking its successor but before reporting that
-//! PID. The successor is still the keeper's child. If it were not reaped, its PID namespace could never exit
-//! and the container would hang forever.
+//! A container setup process can be killed, usually by the OOM killer, after forking the final process but
+//! before reporting that PID. The forked process is still a child of the keeper (container shim). If it were
+//! not reaped, its PID namespace could never exit and the container would hang forever.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-/// Process groups that contain unreported children. Each stage has its own group and leaves it only once the
-/// keeper knows its PID.
+/// Process groups that contain children whose PIDs the keeper does not know. Each container setup process has
+/// its own group, and leaves it only once its PID has been reported.
 #[derive(Debug, Default)]
 pub(super) struct OrphanGroups(Vec<Pid>);
 
 impl OrphanGroups {
-    /// Checks a failed stage's process group. Returns true if orphans remain and must be polled until they are gone.
+    /// Reaps or kills the remaining members of a failed container setup process's group. Returns true if
+    /// orphans remain and must be polled until they are gone.
     pub(super) fn track(&mut self, stage: i32) -> bool {
         let group = Pid::from_raw(stage);
         self.0.extend(group.filter(|group| reap_or_kill(*group)));

@@ -19,9 +19,9 @@ const MAX_EVENTS: usize = 64;
 pub(super) enum Source {
     Listener,
     Daemon,
-    /// A stage's status report channel.
+    /// The channel on which a container setup process reports success or failure.
     Report(String),
-    /// The pidfd of an intermediate process that has forked its successor.
+    /// The pidfd of an intermediate setup process that has forked the actual container process.
     Helper(u64),
     /// The pidfd of a container's process.
     Process(String),
@@ -76,7 +76,8 @@ impl Poller {
     }
 
     pub(super) fn unwatch(&mut self, fd: BorrowedFd<'_>, token: Token) {
-        // Closing the descriptor is not enough: a stage may hold a duplicate.
+        // Deregister explicitly: closing the descriptor would not remove it from epoll while a forked
+        // container setup process holds a duplicate.
         let _ = epoll::delete(&self.epoll, fd);
         self.sources.remove(&token.0);
     }

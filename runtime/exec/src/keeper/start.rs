@@ -34,10 +34,12 @@ const MAX_PLAN_BYTES: u64 = 8 * 1024 * 1024;
 /// Maximum number of containers; further starts are rejected.
 const MAX_CONTAINERS: usize = 4096;
 
-/// Maximum messages read from one stage per event loop iteration, so that it cannot starve the others.
+/// Maximum messages read from one container setup process per event loop iteration, so that it cannot starve
+/// the others.
 const MAX_MESSAGES_PER_POLL: usize = 32;
 
-/// How long a stage may take before it is killed. It only waits for disk I/O.
+/// How long the container setup process may take to exec the command before it is killed. Normally only disk
+/// I/O delays it.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Keeper {
@@ -119,7 +121,7 @@ impl Keeper {
         copy.map_err(copy_failed)
     }
 
-    /// Spawns the stage process and sets up the keeper's state for it.
+    /// Spawns the container setup process (the child before exec) and creates the state that tracks it.
     fn spawn_stage(
         &mut self,
         number: u64,
@@ -154,7 +156,7 @@ impl Keeper {
         };
         let spawned = fork.run(&mut self.child_stack);
         let pid = spawned.map_err(failed(KeeperStep::Clone))?;
-        // Close our copies of the stage's descriptors.
+        // Close our copies of the descriptors passed to the container setup process.
         drop(launch);
         let process = SpawnedProcess {
             pid,
@@ -196,7 +198,8 @@ impl Keeper {
         })
     }
 
-    /// Reads a stage's progress and error messages. The socket closes when the stage execs the command.
+    /// Reads the container setup process's progress and error messages. The socket closes when that process
+    /// execs the command.
     pub(super) fn read_report(&mut self, id: &str) {
         let mut buffer = [0; MAX_STAGE_MESSAGE_BYTES];
         for _ in 0..MAX_MESSAGES_PER_POLL {
@@ -221,9 +224,9 @@ impl Keeper {
         Some(&mut self.containers.get_mut(id)?.phase)
     }
 
-    /// Handles a stage message. Returns `None` if it is invalid or cannot be handled; the stage then counts
-    /// as killed. Inside a container, other processes can forge the stage's messages, so from then on they
-    /// affect only the stage itself and cannot add processes or terminals.
+    /// Handles a message from the container setup process. Returns `None` if it is invalid or cannot be
+    /// handled; the process is then treated as killed. Once it is inside a container, other processes there
+    /// can forge its messages, so later messages cannot register new processes or terminals.
     fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: ReceivedMessage) -> Option<()> {
         let container = self.containers.get_mut(id)?;
         let Phase::Starting {
@@ -252,7 +255,8 @@ impl Keeper {
         Some(())
     }
 
-    /// Switches to tracking the process that the stage forked as its successor. Both are children of the keeper.
+    /// Switches from tracking the container setup process to tracking the process it forked to run the
+    /// command. Both are children of the keeper.
     fn track_forked_process(&mut self, id: &str, pid: i32) -> Option<()> {
         let pid = Pid::from_raw(pid)?;
         // A child's PID cannot be reused until it is reaped, and only this event loop reaps.
@@ -301,7 +305,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Completes or fails the start once the stage's report has ended.
+    /// Completes or fails a container start once the setup process has sent its last status message.
     pub(super) fn finish_start(&mut self, id: &str) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
@@ -340,7 +344,8 @@ impl Keeper {
             }
             (None, false) => StartFailure::Died { signal: None, late },
         };
-        // Respond only after the process has exited, so that it cannot block the daemon's rollback.
+        // Report the failed start only after the process has exited, so that it cannot block the daemon's
+        // rollback of the host setup.
         container.kill();
         container.failed = Some((number, failure));
         container.phase = Phase::Failed;
@@ -352,7 +357,7 @@ fn open_log(plan: &Plan) -> Result<Option<LogFile>, Errno> {
     plan.log_path.as_deref().map(open).transpose()
 }
 
-/// The namespaces that `clone` creates for the stage.
+/// The namespaces that `clone` creates for the container setup process.
 fn clone_namespaces(plan: &Plan) -> Namespaces {
     if plan.exec_target().is_some() || plan.user_namespace().is_some() {
         return Namespaces::NONE;
@@ -360,7 +365,7 @@ fn clone_namespaces(plan: &Plan) -> Namespaces {
     own_namespaces(plan)
 }
 
-/// The keeper's and the stage's ends of the stdio pipes.
+/// Both ends of a container's stdio pipes: the keeper's (parent) and the container's (child).
 #[derive(Debug, Default)]
 struct Streams {
     ours: KeeperStreams,
@@ -373,14 +378,14 @@ struct KeeperStreams {
     outputs: Option<(OwnedFd, OwnedFd)>,
 }
 
-/// A newly spawned stage and the keeper's ends of its descriptors.
+/// A newly spawned container setup process, with the parent's ends of its status socket and stdio pipes.
 struct SpawnedProcess {
     pid: Pid,
     report: OwnedFd,
     streams: KeeperStreams,
 }
 
-/// A spawned stage whose descriptors are registered with epoll.
+/// A container setup process whose descriptors are registered with epoll.
 struct WatchedProcess {
     process: WatchedFd,
     report: WatchedFd,
@@ -420,8 +425,8 @@ fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
     }
 }
 
-/// Creates the stdio pipes, unless the stage will create a terminal. `owner` is the container's root user,
-/// which must own them to reopen them through `/proc` or chown them to other users.
+/// Creates the stdio pipes, unless the container will have a terminal. `owner` is the container's root user,
+/// which must own the pipes to reopen them through `/proc` or chown them to other users.
 fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<Streams, Errno> {
     if has_terminal {
         return Ok(Streams::default());
@@ -444,7 +449,8 @@ fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)
     })
 }
 
-/// Creates the report socket pair, with `SO_PASSCRED` so that the keeper can identify each sender.
+/// Creates the socket pair on which the container setup process reports its status, with `SO_PASSCRED` so
+/// that the keeper can identify each sender.
 fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     rustix::net::sockopt::set_socket_passcred(&ours, true)?;

@@ -112,8 +112,8 @@ impl Launcher {
     }
 }
 
-/// The keeper's cgroups. On v1, only those in hierarchies without controllers, which service managers use to
-/// track processes.
+/// The cgroups for the keeper (container shim). On cgroup v1, only those in hierarchies without controllers,
+/// which service managers use to track processes.
 pub(super) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     let group = Path::new(parent.trim_start_matches('/')).join(keeper_discovery::KEEPER_CGROUP);
     Ok(match cgroup_layout()? {

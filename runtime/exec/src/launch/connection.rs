@@ -1,4 +1,4 @@
-//! A connection to the keeper, carrying requests, responses and exit events.
+//! A connection to the keeper (container shim), carrying requests, responses and exit events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,7 +18,7 @@ use crate::protocol::{
     ContainerRecord, KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode,
 };
 
-/// How long to wait for a response. Longer than the keeper's start timeout.
+/// How long to wait for a response from the keeper (container shim). Longer than its timeout for starting a container.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for sending a message and for receiving the handshake response.
@@ -51,7 +51,7 @@ pub(super) struct Connection {
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
     /// Containers whose exit has not been reported yet.
     running: Mutex<BTreeSet<String>>,
-    /// Disconnects when the reader thread exits.
+    /// A channel that is closed when the reader thread exits, used to wait for that exit.
     reader_done: Mutex<Receiver<()>>,
 }
 
@@ -190,13 +190,13 @@ impl Connection {
             } => {
                 let waiting = lock(&self.pending).remove(&number);
                 if let Some(waiting) = waiting {
-                    // The caller may have timed out.
+                    // Ignore a send error: the caller waiting for this response may have timed out.
                     let _ = waiting.try_send((response, descriptors.into_iter().next()));
                 }
             }
             Message::Exited { id, exit: ended } => {
                 lock(&self.running).remove(&id);
-                // If the receiver is gone, the keeper still retains the exit status.
+                // Ignore a send error: the keeper (container shim) retains the exit status, so it is not lost.
                 let _ = reports.send(KeeperEvent::Exited {
                     id,
                     exit: exit_from_record(ended),

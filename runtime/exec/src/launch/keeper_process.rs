@@ -37,7 +37,7 @@ const MAX_CONNECT_ATTEMPTS: u32 = 3;
 /// The listen backlog. Small, since only one daemon connects at a time.
 const BACKLOG: i32 = 8;
 
-/// The keeper, if it is a child of this process.
+/// Handle to the keeper (container shim) process. `child` is set only if this process started it.
 #[derive(Debug)]
 pub(super) struct KeeperProcess {
     child: Option<Child>,
@@ -45,7 +45,7 @@ pub(super) struct KeeperProcess {
     lost: Option<RunningKeeper>,
 }
 
-/// The directory of the socket, checked and held open.
+/// The directory of the keeper's Unix socket, held open after its owner and permissions have been checked.
 struct SocketDirectory {
     directory: File,
     path: PathBuf,
@@ -228,8 +228,8 @@ fn socket() -> Result<OwnedFd, Errno> {
     socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
 }
 
-/// Opens the sealed copy named by a hidden test setting, so that a thousand test engines can share it.
-/// Ignored if it is not sealed or differs in size from the executable.
+/// Opens the sealed memfd copy of the executable named by `BERTH_TEST_SEALED_COPY`, which lets a thousand
+/// test engines share one copy. Ignored if it is not sealed or differs in size from the executable.
 fn open_shared_test_executable(executable: &File) -> Option<File> {
     let copy = File::open(std::env::var_os("BERTH_TEST_SEALED_COPY")?).ok()?;
     let is_same = copy.metadata().ok()?.len() == executable.metadata().ok()?.len();

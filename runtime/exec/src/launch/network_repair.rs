@@ -100,7 +100,7 @@ impl Launcher {
             last.warn_once("cannot restore forwarding of published ports", restored);
             let admitted = firewall::allow_networks(&self.config.table, &networks).map_err(ExecError::from);
             last.warn_once("the host's firewall may drop packets of containers", admitted);
-            // Our own changes also advance the nftables generation.
+            // Read the nftables generation ID again, so that our own repairs are not mistaken for an external change.
             last.ruleset_generation = nft::generation().ok();
         }
     }

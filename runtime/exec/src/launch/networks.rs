@@ -131,7 +131,8 @@ impl Launcher {
     /// # Errors
     /// When a netlink request fails.
     pub fn disconnect_endpoint(&self, endpoint: &Endpoint) -> Result<(), ExecError> {
-        // The addresses may be reused soon.
+        // Remove the port mappings and conntrack entries of the endpoint's addresses, because another
+        // container may get them soon.
         let addresses: Vec<_> = endpoint.addresses().collect();
         self.endpoints.remove_endpoint(endpoint);
         self.published.unpublish_addresses(&addresses)?;
@@ -187,7 +188,8 @@ impl Launcher {
         Ok(self.published.publish(&published)?)
     }
 
-    /// Whether a host port is in a large published range, which is not reserved by sockets.
+    /// Whether a host port is in a large published port range. Unlike single ports, such ranges are not
+    /// reserved by bound sockets.
     #[must_use]
     pub fn is_in_published_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         self.published.is_in_range(protocol, address, port)

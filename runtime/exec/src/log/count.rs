@@ -11,7 +11,7 @@ use rustix::fs::XattrFlags;
 /// file's own line count and size.
 const LINES_XATTR: &str = "user.berth.lines";
 
-/// Enough for three space-separated numbers.
+/// Buffer size for the line count attribute: enough for three space-separated numbers.
 const MAX_XATTR_BYTES: usize = 64;
 
 /// Bytes read at a time when counting lines.
@@ -102,6 +102,6 @@ fn read_xattr(file: &File) -> Vec<u64> {
 }
 
 fn write_xattr(file: &File, text: &str) {
-    // On failure, readers just get no notice of missed lines.
+    // Ignore a failure: the only effect is that log readers cannot learn how many lines they missed through rotation.
     let _ = rustix::fs::fsetxattr(file, LINES_XATTR, text.as_bytes(), XattrFlags::empty());
 }

@@ -38,7 +38,7 @@ fn long_lines_are_split() {
     let found = logged_lines(&[long.as_bytes()]);
     let lengths: Vec<_> = found.iter().map(String::len).collect();
     assert_eq!(lengths, [MAX_LINE_BYTES, MAX_LINE_BYTES, 2]);
-    // The newline still fits.
+    // A line of exactly the maximum length, including its newline, is not split.
     let exact = "x".repeat(MAX_LINE_BYTES - 1) + "\n";
     assert_eq!(logged_lines(&[exact.as_bytes()]), [exact]);
 }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use super::route;
 use super::socket::Socket;
 
-/// Activation normally takes microseconds. With no carrier, or on a bridge running STP, waiting longer would not help.
+/// How long to wait for an interface to become operational, which normally takes microseconds. With no
+/// carrier, or on a bridge running STP, waiting longer would not help.
 const CARRIER_TIMEOUT: Duration = Duration::from_millis(100);
 const INITIAL_BACKOFF: Duration = Duration::from_micros(50);
 

@@ -85,7 +85,7 @@ pub(super) struct VethSetup<'a> {
 }
 
 impl<'a> VethSetup<'a> {
-    /// Must be called from the host's network namespace.
+    /// Opens a netlink socket and looks up the endpoint's bridge. Must be called from the host's network namespace.
     pub(super) fn prepare_on_host(endpoint: &'a Endpoint) -> Result<Self, NetworkError> {
         check_interface(&endpoint.bridge)?;
         check_interface(&endpoint.host_interface)?;
@@ -178,7 +178,8 @@ fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = 
         };
         Some(("giving the container a link-local address", message))
     });
-    // A MAC derived from the IP address never changes, so skip the gratuitous ARP to what may be a thousand neighbours.
+    // Send a gratuitous ARP only for a custom MAC. With a MAC derived from the IP address, the ARP caches of
+    // the up to a thousand neighbours are already correct.
     let [a, b, c, d] = endpoint.address.octets();
     let announced = (endpoint.mac != [0x02, 0x42, a, b, c, d]).then(|| {
         (

@@ -25,17 +25,17 @@ pub enum NetworkError {
     /// A name that cannot be used for an interface or a table.
     #[error("{kind} name {name:?} is not valid: 1 to {limit} letters, digits, `_`, `-` or `.` are allowed")]
     Name {
-        /// Interface or table.
+        /// The kind of object being named: an interface or an nftables table.
         kind: &'static str,
-        /// The name.
+        /// The invalid name.
         name: String,
-        /// The maximum length in bytes.
+        /// The maximum length of such a name, in bytes.
         limit: usize,
     },
     /// An invalid bridge address.
     #[error("{address}/{prefix_len} cannot be the address of a bridge")]
     Address {
-        /// The address.
+        /// The invalid bridge address.
         address: Ipv4Addr,
         /// The prefix length in bits.
         prefix_len: u8,
@@ -43,7 +43,7 @@ pub enum NetworkError {
     /// An interface of another type has this name.
     #[error("interface {name:?} exists and is not a {wanted}")]
     WrongKind {
-        /// The interface.
+        /// The interface name.
         name: String,
         /// The expected interface type.
         wanted: &'static str,
@@ -53,7 +53,7 @@ pub enum NetworkError {
         "bridge {name:?} exists with the address {found}, not {wanted}: use its subnet again, another bridge (--bridge), or remove the containers on it and then the bridge (ip link delete {name})"
     )]
     BridgeAddress {
-        /// The bridge.
+        /// The bridge name.
         name: String,
         /// The bridge's current address.
         found: String,
@@ -79,7 +79,7 @@ pub enum NetworkError {
     /// An nftables table with this name exists and was not created by Berth.
     #[error("nftables table {name:?} exists and is not one of berth's")]
     TableTaken {
-        /// The table.
+        /// The nftables table name.
         name: String,
     },
     /// The port is reserved by another container or used by a program.
@@ -97,7 +97,7 @@ pub enum NetworkError {
         address: IpAddr,
         /// The requested port.
         port: u16,
-        /// The protocol.
+        /// The port's protocol, TCP or UDP.
         protocol: Protocol,
         /// The OS error.
         source: io::Error,

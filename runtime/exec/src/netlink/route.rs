@@ -198,7 +198,8 @@ pub(crate) fn link_up_message(index: u32) -> Message {
     Message::new(RTM_NEWLINK, 0).fixed_header(&ifinfomsg_header(0, index, IFF_UP))
 }
 
-/// Adds a static FDB entry for a bridge port. The MAC address may be reused while its previous port still exists.
+/// Adds a static FDB entry for a bridge port, so that frames for a reused MAC address go to the new port even
+/// while its previous port still exists.
 pub(crate) fn add_fdb_entry(socket: &mut Socket, port: u32, mac: [u8; 6]) -> io::Result<()> {
     let [p0, p1, p2, p3] = port.to_ne_bytes();
     let [s0, s1] = NUD_NOARP.to_ne_bytes();
@@ -262,7 +263,7 @@ pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
     Ok(replies.iter().filter_map(read_link).collect())
 }
 
-/// All interfaces.
+/// Lists all network interfaces.
 #[cfg(test)]
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
     let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, 0, 0)))?;

@@ -55,7 +55,7 @@ impl HostSubnets {
         Ok(&self.refresh()?.addresses)
     }
 
-    /// See [`taken_subnets`].
+    /// The subnets of the host's interfaces and routes; a cached version of [`taken_subnets`].
     pub(crate) fn used_subnets(&mut self) -> Result<Vec<UsedSubnet>, NetworkError> {
         let cache = self
             .refresh()

@@ -11,7 +11,8 @@ use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, 
 
 use super::error::NetworkError;
 
-/// How often a private procfs mount is used before it is replaced.
+/// How many times a private procfs mount is used before it is replaced, which keeps its cache of `sys/net`
+/// entries small.
 const MAX_MOUNT_USES: u32 = 64;
 
 /// A private procfs mount for new namespaces. In the shared `/proc`, each `sys/net` lookup scans the cached
@@ -110,17 +111,17 @@ impl Sysctls {
     }
 }
 
-/// [`Sysctls::set`] on the host.
+/// Writes a sysctl through the host's `/proc`, unless it already has the value.
 pub(crate) fn set(path: &str, value: &str) -> Result<(), NetworkError> {
     Sysctls::default().set(path, value)
 }
 
-/// [`Sysctls::set_if_exists`] on the host.
+/// Writes a sysctl through the host's `/proc`, if it exists and has a different value.
 pub(crate) fn set_if_exists(path: &str, value: &str) -> Result<(), NetworkError> {
     Sysctls::default().set_if_exists(path, value)
 }
 
-/// [`Sysctls::get`] on the host.
+/// Reads a sysctl through the host's `/proc`; `None` if the kernel does not have it.
 pub(crate) fn get(path: &str) -> Result<Option<String>, NetworkError> {
     Sysctls::default().get(path)
 }

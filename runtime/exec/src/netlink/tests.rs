@@ -346,7 +346,8 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
             assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
             nft::unpublish(TABLE, &[port]).unwrap();
-            // Otherwise the second iteration's datagram would match the first one's conntrack entry.
+            // Flush conntrack, or the next iteration's datagram would match this iteration's entry and go to
+            // the old container.
             flush_flows(endpoint.address.into()).unwrap();
         }
     });
@@ -431,7 +432,7 @@ fn the_first_packet_of_a_container_arrives() {
         for last in 2..=100 {
             let namespace = connect(&endpoint(&bridge, last)).unwrap();
             run_in_netns(&namespace, || {
-                // An ARP retry would hide the loss of the first request.
+                // Disable ARP retries, which would hide the loss of the first ARP request.
                 sysctl::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
                 let container = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
                 container.send_to(&[last], host.local_addr().unwrap()).unwrap();

@@ -27,8 +27,9 @@ const VERDICT_CODE: u16 = 1;
 /// Interface names and link types are compared as zero-padded 16-byte values.
 const NAME_BYTES: usize = 16;
 
-/// A link type that no interface has. `!= "none"` matches exactly the virtual interfaces, since a physical
-/// device has no type to compare. `nft` could not reload an empty string.
+/// A link type that no interface has. Comparing with `!= "none"` matches exactly the virtual interfaces,
+/// because physical devices have no link type and never match. An empty string is not used, because `nft`
+/// could not reload a saved ruleset containing it.
 const NO_KIND: &str = "none";
 
 const NETWORK_HEADER: u32 = 1;
@@ -70,7 +71,7 @@ pub(super) enum Expression {
     Ipv4,
     /// The packet is IPv6.
     Ipv6,
-    /// The input interface is, or is not, this one.
+    /// Compares the packet's input interface with this name, for equality or inequality.
     InputInterface(String, Comparison),
     /// The concatenation of these fields is in the set.
     In(Vec<Field>, Set),
@@ -126,7 +127,8 @@ impl Prefix {
         }
     }
 
-    /// Masks `address`, which must be of the same family, to its network address.
+    /// Masks `address` with this prefix to get its network address. The address and the prefix must both be
+    /// IPv4 or both IPv6.
     pub(super) fn network_address(self, address: IpAddr) -> Vec<u8> {
         let bytes = match address {
             IpAddr::V4(address) => address.octets().to_vec(),

@@ -8,12 +8,12 @@ use super::expression::Expression;
 use super::transaction::{Hook, Transaction, open, our_tables};
 use crate::netlink::{NetworkError, Socket, get_setting, set_setting};
 
-/// The forwarding sysctl and guard table of one IP family.
+/// The forwarding sysctl of one IP family, and the nftables table that blocks routing between physical interfaces.
 #[derive(Debug)]
 pub(super) struct Forwarding {
     setting: &'static str,
-    /// The guard table, created when an engine enables forwarding. All engines on the host share it, and like
-    /// the sysctl it stays until reboot.
+    /// Name of the nftables table that blocks routing between physical interfaces, created when an engine
+    /// enables forwarding. All engines on the host share it, and like the sysctl it stays until reboot.
     guard: &'static str,
     family: Expression,
 }
@@ -39,8 +39,8 @@ const FORWARD: Hook = Hook {
     priority: 0,
 };
 
-/// The file in the run directory that lists the last seen guard tables. After a ruleset flush it is the only
-/// record that Berth enabled forwarding.
+/// The file in the run directory that lists the nftables tables restricting IP forwarding. After a ruleset
+/// flush it is the only evidence that Berth, not the administrator, enabled forwarding.
 const STATE_FILE: &str = "forwarding";
 
 /// The boot ID, used to detect a reboot, which resets forwarding.
@@ -64,7 +64,7 @@ impl ForwardingGuards {
         self.0.iter().map(|forwarding| forwarding.guard)
     }
 
-    /// Saves the list of guard tables for the next engine.
+    /// Saves the names of the nftables tables that restrict IP forwarding, so that a restarted engine can restore them.
     pub(crate) fn save(&self, run_dir: &Path) {
         let lines = boot_and_netns_id()
             .into_iter()
@@ -75,7 +75,8 @@ impl ForwardingGuards {
         }
     }
 
-    /// Loads the saved guard tables, for the IP families that still have forwarding on.
+    /// Loads the saved list of nftables tables that restrict IP forwarding, for the IP families that still
+    /// have forwarding on.
     pub(crate) fn load_saved(run_dir: &Path) -> Self {
         let text = fs::read_to_string(run_dir.join(STATE_FILE)).unwrap_or_default();
         let mut lines = text.lines();
@@ -90,7 +91,7 @@ impl ForwardingGuards {
         Self(both.filter(|forwarding| kept.contains(&forwarding.guard)).collect())
     }
 
-    /// Lists the guard tables that currently exist.
+    /// Lists Berth's existing nftables tables that restrict IP forwarding.
     pub(crate) fn find() -> Result<Self, NetworkError> {
         let listed = our_tables(&mut open()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
         let both = [&IPV4, &IPV6].into_iter();
@@ -100,7 +101,7 @@ impl ForwardingGuards {
         ))
     }
 
-    /// Recreates the guard tables after a ruleset flush, since forwarding is still on.
+    /// Recreates the nftables tables that restrict IP forwarding after a ruleset flush, since forwarding is still on.
     pub(crate) fn restore(&self) -> Result<(), NetworkError> {
         let mut socket = open()?;
         self.0

@@ -70,7 +70,7 @@ pub struct PortForward {
     pub host_address: IpAddr,
     /// The host port.
     pub host_port: u16,
-    /// The container address, in the same IP family.
+    /// The container's address, in the same IP family as `host_address`.
     pub address: IpAddr,
     /// The container port.
     pub port: u16,

@@ -86,7 +86,7 @@ impl Transaction {
         }
     }
 
-    /// Creates the table with Berth's marker if it does not exist.
+    /// Creates the table if it does not exist, with a comment that marks it as Berth's.
     pub(super) fn ensure_table(&mut self) {
         let message = Message::new(NEW_TABLE, NLM_F_CREATE)
             .fixed_header(&[INET, 0, 0, 0])
@@ -265,7 +265,7 @@ pub(super) enum TableOwner {
     Foreign,
 }
 
-/// Looks a table up.
+/// Looks up whether an nftables table exists and whether Berth created it.
 pub(super) fn table_owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> {
     let replies = match socket.get(message(GET_TABLE, 0, table)) {
         Ok(replies) => replies,

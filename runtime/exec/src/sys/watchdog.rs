@@ -1,4 +1,5 @@
-//! A process that kills a container when the keeper dies, since nothing enforces the container's deadline then.
+//! A watchdog process that kills a container if its keeper (container shim) dies, since nothing else would
+//! then enforce the container's fencing deadline.
 //!
 //! A parent-death signal would avoid the extra process, but the kernel clears it when the container changes
 //! user, as database entrypoints do.
@@ -34,7 +35,7 @@ impl Watchdog {
 
     /// Stops the watchdog without killing the container.
     pub(crate) fn disarm(self) {
-        // The watchdog has already exited if the container has.
+        // Ignore write errors: if the container has exited, so has the watchdog.
         let _ = rustix::io::write(&self.0, &[0]);
     }
 }

@@ -286,7 +286,8 @@ fn cgroup_v2(world: &LaunchFixture) {
         }],
     });
     plan.born_in = Some(own.clone());
-    // The stage creates device nodes from inside the cgroup, so `mknod` must be allowed too.
+    // The container setup process creates device nodes from inside the cgroup, so the device filter must
+    // allow `mknod` too.
     let nodes = |step: &StageStep| matches!(step, StageStep::MakeNode(_));
     let HostStep::DeviceRules { rules, .. } = plan.host.last_mut().unwrap() else {
         panic!("the last step");
@@ -515,7 +516,7 @@ fn stdin_once_closes_with_first_client(world: &LaunchFixture) {
     assert_eq!(read_frame(&mut client), None);
     assert_eq!(world.exit_of("once").code, 0);
     world.finish(&plan);
-    // Much more than pipe and socket hold, in both directions at once.
+    // Stream far more data than the pipe and socket buffers hold, through stdin and stdout at once.
     let plan = with_input(world, "much", Stdin::Once, &["cat"]);
     world.start(&plan).unwrap();
     let mut client = world.attach("much", true);

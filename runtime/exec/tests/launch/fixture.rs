@@ -212,7 +212,7 @@ impl LaunchFixture {
         (id, exit)
     }
 
-    /// Cleans up and forgets a container.
+    /// Frees a container's host resources and drops its record from the launcher.
     pub(crate) fn finish(&self, plan: &Plan) {
         self.with_launcher(|launcher| {
             launcher.cleanup(plan).unwrap();
@@ -497,6 +497,6 @@ fn build_image(image: &Path) {
         symlink("busybox", image.join("bin").join(applet)).unwrap();
     }
     fs::write(image.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n").unwrap();
-    // Dangling inside the container; it must not resolve to the host's file.
+    // This symlink dangles inside the container; it must not resolve to the host's file.
     symlink("../../../etc/hostname", image.join("etc/group")).unwrap();
 }

@@ -9,7 +9,7 @@ use berth_plan::{HostStep, StageStep};
 
 use crate::fixture::{LaunchFixture, leftovers, wait_for};
 
-/// The process uses its network interface as early as possible.
+/// The container's network interface must exist even if the command uses it immediately.
 pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture) {
     for last in 2..12 {
         let command = ["cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"];
@@ -24,7 +24,8 @@ pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture)
     }
 }
 
-/// The last network step, the default route, fails after the plan was sent to the keeper.
+/// The command must not run if the last network setup step (adding the default route) fails after the start
+/// request was sent to the keeper (container shim).
 pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     world.run("before", &["true"]);
     let before = leftovers();

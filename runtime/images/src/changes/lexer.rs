@@ -145,7 +145,7 @@ fn apply_modifier(
 ) -> Result<String, &'static str> {
     let value_or_empty = || value.unwrap_or_default().to_owned();
     let non_empty = value.filter(|value| !value.is_empty());
-    // With a colon, an empty value is treated as unset.
+    // If the operator starts with a colon, as in `${NAME:-default}`, an empty variable counts as unset.
     let (value_or_none, plain) = match operator.strip_prefix(':') {
         Some(plain) => (non_empty, plain),
         None => (value, operator),

@@ -26,7 +26,7 @@ pub struct BuildCacheEntry {
     pub id: String,
     /// True for a `RUN --mount=type=cache` directory, false for a cached step.
     pub is_cache_mount: bool,
-    /// The instruction of a step.
+    /// The Dockerfile instruction, if the entry is a cached build step.
     pub description: String,
     /// The entry's size, in bytes.
     pub size: u64,

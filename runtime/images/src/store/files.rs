@@ -53,7 +53,7 @@ pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), I
 
 /// Writes a temporary file, fsyncs it and renames it to `path`.
 pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    /// Accessible only to the daemon.
+    /// File mode that gives access only to the daemon's user.
     const MODE: u32 = 0o600;
     let mut file = OpenOptions::new()
         .write(true)
@@ -64,7 +64,7 @@ pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::R
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let result = written.and_then(|()| rename_durably(temp_path, path));
     if result.is_err() {
-        // If this fails, the file is removed at the next start.
+        // If removing the temporary file fails, it is removed at the next daemon start.
         let _ = fs::remove_file(temp_path);
     }
     result

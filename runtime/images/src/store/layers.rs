@@ -39,18 +39,20 @@ pub(super) struct Layer {
     implicit_dirs: Vec<PathBuf>,
 }
 
-/// Per-layer reference counts for users other than images.
+/// Per-layer reference counts that keep layers from being garbage collected while a pull, push, save or build
+/// uses them.
 #[derive(Default)]
 pub(super) struct LayerPinCounts {
     counts: Mutex<BTreeMap<String, PinCount>>,
-    /// See [`ImageStore::on_unused_layers`].
+    /// Callback that requests garbage collection when an unreferenced layer loses its last pin. Set by
+    /// [`ImageStore::on_unused_layers`].
     notify: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 #[derive(Debug, Default)]
 struct PinCount {
     pins: usize,
-    /// Whether only pins kept the layer from being garbage collected.
+    /// Whether garbage collection found the layer unreferenced and skipped it because it was pinned.
     is_unused: bool,
 }
 
@@ -292,7 +294,7 @@ impl ImageStore {
         fs::rename(path, directory.join(ARCHIVE_FILE))?;
         let descriptor = serde_json::to_vec(&archive)?;
         if needs_sync {
-            // No fsync needed: it is synced later with the layer's files.
+            // The descriptor file needs no fsync here: it is synced later with the layer's files.
             fs::write(directory.join(DESCRIPTOR_FILE), descriptor)?;
         } else {
             File::open(directory.join(ARCHIVE_FILE))?.sync_all()?;
@@ -376,7 +378,7 @@ impl ImageStore {
     /// Resolves a reference and verifies that all the image's layers exist.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], and [`ImageError::LayerMissing`].
+    /// Fails in the same cases as [`ImageStore::resolve`], or with [`ImageError::LayerMissing`].
     pub fn resolve_complete(&self, reference: &str) -> Result<Image, ImageError> {
         let image = self.resolve(reference)?;
         self.check_layers(&image)?;

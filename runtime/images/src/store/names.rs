@@ -14,7 +14,7 @@ impl ImageStore {
     /// Tags an image, moving the tag from any other image that has it.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], or if `target` is invalid.
+    /// If `source` does not resolve to an image, or `target` is not a valid tag.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
         let target = Reference::parse_tag_target(target)?;
         self.ensure_builtin_for(Some(source))?;
@@ -30,7 +30,7 @@ impl ImageStore {
     /// When a tag was set or, for an ID, when the image was last tagged. `None` for an untagged image.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], or on an I/O error.
+    /// If the reference does not resolve to an image, or on an I/O error.
     pub fn last_tag_time(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
         let (id, name) = self.state().find(reference)?;
         if self.state().names_of(&id).next().is_none() {
@@ -61,7 +61,8 @@ impl ImageStore {
                 if given.contains(&name) {
                     File::create(path)?.set_modified(now)?;
                 } else if !path.exists() {
-                    // This tag was set by an older version, which wrote no marker.
+                    // An older Berth version set this tag without a timestamp file, so create one with the
+                    // image's previous tag time.
                     File::create(path)?.set_modified(config.metadata()?.modified()?)?;
                 }
             }
@@ -104,7 +105,7 @@ impl ImageStore {
             .map_err(ImageError::io("writing the names of images"))?;
         let before = std::mem::replace(&mut self.state().names, names.clone());
         for removed in before.keys().filter(|name| !names.contains_key(name)) {
-            // The marker does not exist if an older version set the tag.
+            // Ignore errors: the tag's timestamp file does not exist if an older Berth version set the tag.
             drop(fs::remove_file(self.tag_marker_path(removed)));
         }
         Ok(())

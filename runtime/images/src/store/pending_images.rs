@@ -26,7 +26,7 @@ use crate::unpack::UnpackedLayer;
 #[derive(Debug, Clone)]
 pub struct PendingImage {
     pub(super) document: ConfigDocument,
-    /// Pins for layers that no finished image may reference yet.
+    /// Guards that protect the build's layers from garbage collection until a finished image references them.
     pins: Vec<std::sync::Arc<LayerPin>>,
 }
 
@@ -96,7 +96,7 @@ impl PendingImage {
         self.document.set_author(author);
     }
 
-    /// Its layers, lowest first.
+    /// The diff IDs of the image's layers, lowest first.
     #[must_use]
     pub fn layers(&self) -> &[String] {
         self.document.layers()

@@ -47,11 +47,11 @@ struct RemovalPlan {
 
 impl ImageStore {
     /// Untags an image by name, or removes it by ID. Removing the last name deletes the image, unless
-    /// `in_use` reports a container. In that case `force` removes only the names, and by ID only if the
-    /// container is stopped.
+    /// `in_use` reports a container that uses it. `force` then removes just the names; a forced removal by ID
+    /// also requires that container to be stopped.
     ///
     /// # Errors
-    /// As [`ImageStore::resolve`], or a conflict when the image is in use or has several names.
+    /// If the reference does not resolve to an image, or the image is in use or has several names.
     ///
     /// Layer files are deleted later, by [`ImageStore::empty_trash`].
     pub fn remove(

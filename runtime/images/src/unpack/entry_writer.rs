@@ -347,7 +347,8 @@ impl EntryWriter {
         if let Ok(existing) = statat(self.current_dir(), name, AtFlags::SYMLINK_NOFOLLOW)
             && (existing.st_dev, existing.st_ino) == (found.st_dev, found.st_ino)
         {
-            // Already the same inode. Unlinking it first could remove the target's only name.
+            // The hard link already exists and points to the target's inode. Unlinking it first could remove
+            // the target's only name.
             return Ok(());
         }
         self.remove_existing(name)?;

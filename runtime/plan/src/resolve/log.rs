@@ -80,10 +80,12 @@ fn rotation_limit(
                 }
                 max_files = count;
             }
-            // Accepted but ignored: rotated files stay uncompressed, which makes no difference to readers.
+            // `compress` is accepted but ignored: rotated log files stay uncompressed, which makes no
+            // difference to readers.
             "compress" if ["true", "false", "1", "0"].contains(&value.as_str()) => {}
             "compress" => return Err(invalid("neither true nor false")),
-            // Accepted but ignored: logs go to a file, which does not block the container, and no line is ever dropped.
+            // `mode` and `max-buffer-size` are accepted but ignored: logs go to a file, which does not block
+            // the container, and no line is ever dropped.
             "mode" if ["blocking", "non-blocking"].contains(&value.as_str()) => {}
             "mode" => return Err(invalid("neither blocking nor non-blocking")),
             "max-buffer-size" if parse_size(value).is_some() => {}

@@ -11,7 +11,7 @@ use crate::lsm::{self, Relabel};
 use crate::spec::{MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
 
-/// Maximum mounts per container, since the stage is limited to about 1,000 steps in total.
+/// Maximum mounts per container, since the container setup process runs at most about 1,000 steps in total.
 const MAX_MOUNTS: usize = 256;
 
 /// The `/proc` files that may be mounted over: those that lxcfs provides.

@@ -12,7 +12,7 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::{Ipc, Network};
 
-/// The default `DEFAULT_PATH`.
+/// The default `PATH` of a container.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The kernel's limit for host and domain names, in bytes.

@@ -25,7 +25,7 @@ pub const MASKED_PATHS: [&str; 11] = [
     "/sys/firmware",
 ];
 
-/// Masked whenever any path is: power readings are a side channel into other workloads.
+/// The powercap sysfs path, masked unless path masking is off: power readings are a side channel into other workloads.
 const POWERCAP_PATH: &str = "/sys/devices/virtual/powercap";
 
 /// Docker's default read-only paths.
@@ -68,7 +68,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
             }
             ("apparmor", Some(profile)) => security.apparmor = Some(apparmor(profile, features)?),
             ("label", Some("disable")) => {}
-            // Ignored on a host without SELinux, like `:z`.
+            // `label=` options are ignored on a host without SELinux, like the `:z` mount option.
             ("label", Some(label)) if is_label(label) => {
                 if features.selinux.is_some() && label == "nested" {
                     return Err(PlanError::Unsupported("a nested SELinux label"));
@@ -134,8 +134,8 @@ pub(super) fn readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanErro
     paths_or_default(host.readonly_paths.as_deref(), &READ_ONLY_PATHS)
 }
 
-/// An explicit list replaces the defaults. An empty list restricts nothing, which is how clients send
-/// `systempaths=unconfined`.
+/// Returns the masked or read-only paths. An explicit list replaces the defaults. An empty list restricts
+/// nothing, which is how clients send `systempaths=unconfined`.
 fn paths_or_default(requested: Option<&[String]>, default: &[&str]) -> Result<Vec<PathBuf>, PlanError> {
     let Some(requested) = requested else {
         return Ok(default.iter().map(PathBuf::from).collect());

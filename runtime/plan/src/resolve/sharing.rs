@@ -150,7 +150,8 @@ pub(super) fn check_userns_conflicts(
     let other = |id: &str| shared.network_of.as_deref() != Some(id);
     let foreign = matches!(&shared.processes, NamespaceMode::Container(id) if other(id))
         || matches!(&shared.ipc, Ipc::Container(id) if other(id));
-    // Checking the network's owner is enough, since PID and IPC may be shared only with that container.
+    // Only the container whose network namespace is joined needs checking, since PID and IPC namespaces may
+    // be shared only with that same container.
     let with_host = shared
         .network_of
         .as_ref()

@@ -188,9 +188,10 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     vec![
         ("mmap", not_executable()),
         ("mprotect", not_executable()),
-        // No destination address, so it can send only on connected sockets.
+        // Allow `sendto` only without a destination address, so that it works only on connected sockets.
         ("sendto", vec![vec![equal(4, 0)]]),
-        // A per-request stream. It must be non-blocking, so that it cannot stall the engine.
+        // Allow `socketpair` for the Unix stream that each request uses. It must be non-blocking, so that it
+        // cannot stall the engine.
         (
             "socketpair",
             vec![vec![

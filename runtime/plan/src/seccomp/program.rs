@@ -253,7 +253,8 @@ fn emit_action(action: &Action) -> Vec<u64> {
 fn emit_rule(rule: &Rule) -> Vec<u64> {
     let mut program = vec![statement(RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
-        // Six comparisons of six instructions fit an 8-bit jump, but repeated tests of one argument may not.
+        // BPF conditional jumps have 8-bit offsets. One comparison for each of the six syscall arguments
+        // fits, but a rule that tests arguments repeatedly may not.
         let Some(mut code) = comparison.emit_bpf(program.len()) else {
             return vec![statement(RETURN, KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
@@ -285,12 +286,14 @@ fn emit_argument_test(test: &ArgumentTest) -> Vec<u64> {
     }
 }
 
-/// Must be exactly one instruction, because `any_of` jumps over it.
+/// Emits BPF that allows the syscall. It must be exactly one instruction, because argument tests jump over it
+/// with a fixed offset.
 fn allow() -> Vec<u64> {
     vec![statement(RETURN, ALLOW)]
 }
 
-/// Must be exactly one instruction, like [`allow`].
+/// Emits BPF that fails the syscall with `errno`. It must be exactly one instruction, because argument tests
+/// jump over it with a fixed offset.
 fn fail(errno: u16) -> Vec<u64> {
     vec![statement(RETURN, FAIL | u32::from(errno))]
 }

@@ -159,7 +159,7 @@ fn personality_and_socket_are_filtered_by_argument() {
         (16, Verdict::Allow),
         (38, DENIED),
         (40, DENIED),
-        // The kernel takes the family as an int.
+        // The kernel reads the socket family as a 32-bit int, so setting the high bits must not bypass the filter.
         (0x1_0000_0026, DENIED),
         (0xffff_ffff_0000_0028, DENIED),
     ] {
@@ -179,7 +179,7 @@ fn unknown_syscalls_fail_and_foreign_abis_kill() {
         assert_eq!(verdict(X86_64, number), UNKNOWN, "{number}");
         assert_eq!(verdict(I386, number), UNKNOWN, "{number}");
     }
-    // x32
+    // Syscalls of the x32 ABI fail with `ENOSYS`.
     assert_eq!(verdict(X86_64, 0x4000_0000), UNKNOWN);
     assert_eq!(verdict(X86_64, 0x4000_0000 + 520), UNKNOWN);
     for abi in [AARCH64, ARM, 0, u32::MAX] {

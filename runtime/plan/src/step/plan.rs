@@ -4,14 +4,16 @@ use serde::Serializer;
 
 use super::{HostStep, Namespace, Plan, StageStep};
 
-/// Serializes only the steps that can be undone, so that older keepers and engines need not understand the others.
+/// Serializes only the host steps that can be undone, so that older versions of the engine and the keeper
+/// (container shim) need not understand the others.
 pub(super) fn serialize_undoable_steps<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))
 }
 
 impl Plan {
-    /// A copy of the plan without the stage steps, which is enough to undo its host changes.
+    /// A copy of the plan without the steps that run in the container's process. The rest is enough to undo
+    /// its host changes.
     #[must_use]
     pub fn without_stage(&self) -> Self {
         Self {

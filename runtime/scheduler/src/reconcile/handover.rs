@@ -54,7 +54,8 @@ impl Agent<'_> {
         if instance.is_some_and(|instance| instance.observed.is_none()) {
             return Some(self.delete_records(state, local, id, container));
         }
-        // The move was planned from a report, which is stale if this host was down or partitioned.
+        // The scheduler decided the move from the last reported status. If this host was down or partitioned,
+        // a container may have exited since.
         let has_exited = |(id, other): (&str, &Container)| {
             other.run_state() == RunState::Running
                 && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
@@ -98,7 +99,8 @@ impl Agent<'_> {
         let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
         let group: Vec<(&str, &Container)> = state.containers_in_same_move(container).filter(is_incoming).collect();
         let instance = local.instances.get(id);
-        // The scheduler takes a reported failure to mean that no new instance runs.
+        // Remove the new container before reporting the failure: the scheduler takes that report to mean that
+        // it is not running on this host.
         if let Some(failure) = local.failure(id, container) {
             return match instance {
                 Some(_) => Some(ReconcileStep::Remove),

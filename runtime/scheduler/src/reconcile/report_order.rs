@@ -1,5 +1,6 @@
-//! Orders the per-container reports so that the scheduler never sees a stopped container together with a
-//! running, apparently movable dependent. That dependent could not start on any host.
+//! Orders a host's container status reports. The scheduler must never see a container as stopped while
+//! another that depends on it still appears running and movable, since the dependent could not start on any
+//! other host.
 
 use super::LocalState;
 use crate::documents::{ContainerStatus, LocalResource, RunState};

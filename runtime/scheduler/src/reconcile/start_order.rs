@@ -22,15 +22,15 @@ fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl
     let named = ties
         .filter_map(LocalResource::container)
         .filter_map(|id| Some((id, state.containers.get(id)?)));
-    // In a planned move the old instances wait for this host, so it must not wait for containers that are not
-    // moving here.
+    // In a drain or rebalance, wait only for containers that are also moving to this host: the old host is
+    // itself waiting for this one, so waiting for others could deadlock.
     named.filter(|(_, other)| !container.is_handing_over() || other.host() == container.host())
 }
 
 /// The containers of Compose's `depends_on` on the same host, and whether each has to be healthy.
 fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, bool)> {
     let (project, mut found) = (compose_label(container, "project"), Vec::new());
-    // `SERVICE:CONDITION:RESTART`, separated by commas.
+    // Compose's `depends_on` label holds comma-separated `SERVICE:CONDITION:RESTART` entries.
     let label = compose_label(container, "depends_on").unwrap_or_default();
     for dependency in label.split(',').filter(|text| !text.is_empty()) {
         let mut parts = dependency.split(':');
@@ -71,8 +71,8 @@ pub(crate) fn chain_from_failure<'a>(
     if !container.is_moving() || !visited.insert(id) {
         return None;
     }
-    // A container that will not be started blocks others only until it is created, and creation waits only
-    // for containers it references.
+    // Follow `depends_on` only for a container that has to start. One that only has to be created waits just
+    // for the containers whose namespaces, volumes or links it uses.
     let needs_start = container.run_state() == RunState::Running;
     let dependencies = dependencies(state, container)
         .into_iter()

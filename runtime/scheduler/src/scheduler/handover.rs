@@ -93,24 +93,27 @@ impl<'a> SchedulingRound<'a, '_> {
         if !group.members.iter().any(GroupMember::starts_after_handover) {
             return Some(REASON_STOPPED.to_owned());
         }
-        // `drain` has already reported that the container stays, and a move would lose its files.
+        // Do not move a container that was stopped when the host was drained: `berth drain` has already
+        // reported that it stays, and a move would lose its files.
         let plan = group.first().container.plan.as_ref();
         let stays = plan.filter(|plan| plan.index > since).map(|plan| plan.stays.as_str());
         if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
             return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
         }
-        // A container that waited for its lost host also stays, because a move would lose its files.
+        // Do not move a container that stayed assigned to its host while that host was down: recreating it
+        // elsewhere would lose its files.
         let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
         let is_away = !self.state.is_ready(group.current_host()) && !group.fails_over();
         if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
             return Some(REASON_HOST_UNRESPONSIVE.to_owned());
         }
-        // Moving the next replica as well could take the whole service down.
+        // If a replica that already left this host is failing, do not move the next one: that could take the
+        // whole service down.
         self.unhealthy_after_move.iter().find_map(|other| {
             let (placement, service) = (other.placement.as_ref()?, &other.request.as_ref()?.service);
             let is_replica = group.members.iter().any(|member| member.request.service == *service);
-            // An unhealthy replica blocks the move until it recovers. An exited replica blocks only the
-            // current command.
+            // A moved replica that is unhealthy blocks further moves until it recovers. One that has exited
+            // blocks only the current drain or rebalance command.
             let has_left = (placement.index > since || other.run_state() == RunState::Running)
                 && placement.host != group.current_host()
                 && other.plan.as_ref()?.from == group.current_host();
@@ -123,7 +126,8 @@ impl<'a> SchedulingRound<'a, '_> {
         })
     }
 
-    /// Aborts a planned move that cannot succeed, as soon as no new instance can run.
+    /// Aborts a drain or rebalance move that cannot succeed, once the containers are certain not to be
+    /// running on the target host.
     pub(super) fn supervise_handover(&mut self, group: &Group<'a>) {
         let state = self.state;
         let moving = group.members.iter().filter(|member| member.container.is_handing_over());
@@ -162,8 +166,8 @@ impl<'a> SchedulingRound<'a, '_> {
         let is_incomplete = state
             .containers_in_same_move(container)
             .any(|(_, other)| other.host() != Some(target));
-        // Once a member has stopped, the group waits for the target host, because the other members may be
-        // about to stop.
+        // Abort the move for an unready target host only if no container of the group has stopped yet. After
+        // that, wait for the target, because the other containers may be about to stop too.
         let has_paused = !state.is_ready(target)
             && state
                 .containers_in_same_move(container)

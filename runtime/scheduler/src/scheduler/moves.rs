@@ -1,4 +1,5 @@
-//! Reconciles placed groups, which may need a new host. Planned moves are in `handover`.
+//! Moves groups of colocated containers to a new host when theirs fails. Drain and rebalance are in the
+//! `handover` module.
 //!
 //! ```text
 //!   failover    the lease expires ─► registrations are removed ─► new placement ─► the new host claims it and evicts the old instance ─► start
@@ -185,7 +186,8 @@ impl<'a> SchedulingRound<'a, '_> {
             .chain([&member.placement.value.host]);
         let others = HostCheck::NoneOf(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.select_host_for_group(group, vec![others]);
-        // After an aborted move these are the original containers, with their files.
+        // Containers restarting after an aborted move are the originals and still have their files, so keep
+        // them on this host.
         let is_resuming = |member: &GroupMember<'_>| member.container.state() == ContainerState::Resuming;
         let has_started = group.members.iter().any(|member| {
             member.container.is_settled() && member.is_running() && member.observed.health != Health::Starting
@@ -204,7 +206,8 @@ impl<'a> SchedulingRound<'a, '_> {
         let is_due = self
             .timers
             .has_elapsed(Timer::Failed(member.placement.index), RETRY_DELAY_MS);
-        // Each pass over the hosts would leave orphaned volumes and restart the running members.
+        // Do not cycle through the other hosts again if the group has anonymous volumes or running
+        // containers: each attempt would orphan volumes and restart those containers.
         let has_volumes = |member: &GroupMember<'_>| !member.observed.anonymous_volumes.is_empty();
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
         // Retry all failed members together, so that the group does not wait one delay per member.
@@ -304,7 +307,8 @@ impl<'a> SchedulingRound<'a, '_> {
 
     pub(super) fn update_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
-            // Rewrite the reason for staying after each operator command, because `drain` ignores older reasons.
+            // After each operator command on the host, rewrite the reason why the container stays there,
+            // because `berth drain` ignores reasons older than the command.
             let command_index = self
                 .state
                 .settings
@@ -340,8 +344,9 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// A member's old instance on a recovered host, when its new host was lost before taking over. The group
-    /// cannot return because other members have moved, and there is no new host to evict the instance.
+    /// Finds a container's leftover instance on a recovered host, when its failover target was also lost
+    /// before taking over. The container cannot move back, because the rest of its group has moved, and no
+    /// new host exists to evict the leftover.
     fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
         let is_stranded =
             |instance: &&Placement| self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host);
@@ -414,7 +419,8 @@ impl<'a> SchedulingRound<'a, '_> {
         if is_lost {
             writes.if_lost_and_unregistered(from);
         }
-        // Without a handover, a live host removes its instance before the new host takes over.
+        // If the move does not use the handover protocol and the old host is alive, that host must remove the
+        // container before the new host creates it.
         let evicts = !is_lost && container.is_claimed() && plan.handover.is_empty();
         let reverted = member
             .container
@@ -445,7 +451,7 @@ impl<'a> SchedulingRound<'a, '_> {
 
 /// The explanation that lists the anonymous volumes which a move leaves behind.
 fn data_left_behind(state: &State, group: &Group<'_>, member: &GroupMember<'_>, to: &str) -> Option<String> {
-    // If the previous move did not succeed, the data is still where that move left it.
+    // If the container's previous move did not succeed, its volume data is still on the host from before that move.
     let has_failed = |other: &GroupMember<'_>| other.container.failed().is_some();
     let container = member.container;
     if container.is_claimed() && (!container.is_settled() || group.members.iter().any(has_failed)) {

@@ -152,11 +152,12 @@ impl<'a> SchedulingRound<'a, '_> {
             }
         }
         if is_soft && self.state.is_ready(&placement.host) {
-            // The host creates it this time, and the client learns of the problem when it starts the container.
+            // Retry on the same host, which only predicted a start failure. It now creates the container, and
+            // the client gets the error when starting it.
             self.write_placement(pending, &placement.value.host, &plan);
             return None;
         }
-        // Keep waiting for a host that is only slow.
+        // Reject the request only if its host failed or is lost; keep waiting for a host that is merely slow.
         if pending.container.failed().is_some() || self.state.is_lost(&placement.host) {
             self.reject(pending, status, why);
         }

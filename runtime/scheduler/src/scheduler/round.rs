@@ -34,7 +34,7 @@ pub(super) struct SchedulingRound<'a, 't> {
     pub(super) handing_over: BTreeSet<&'a str>,
     /// Containers that have moved, and are unhealthy or have failed since.
     pub(super) unhealthy_after_move: Vec<&'a Container>,
-    /// Lost hosts whose registrations this round removes.
+    /// Lost hosts whose service discovery entries this scheduling round removes.
     unregistered: BTreeSet<&'a str>,
     transactions: Vec<Transaction>,
 }
@@ -135,7 +135,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         );
     }
 
-    /// Removes a lost host's registrations by deleting the lease they are attached to. Returns true if it has none.
+    /// Removes a lost host's service discovery entries by deleting the lease they are attached to. Returns
+    /// true if it has none.
     pub(super) fn unregister(&mut self, host: &'a str) -> bool {
         let Some(lease) = self.state.registrations.get(host) else {
             return true;
@@ -179,8 +180,9 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// Deletes restored records whose name now belongs to a confirmed container: they were removed or renamed
-    /// after the backup. A renamed container is reclaimed by its host.
+    /// Deletes container records restored from a backup whose name now belongs to another, confirmed
+    /// container: they were removed or renamed after the backup. A renamed container's host re-adds it to the
+    /// store.
     fn delete_replaced_records(&mut self) {
         let state = self.state;
         if state.restored.is_empty() {

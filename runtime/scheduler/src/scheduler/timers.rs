@@ -48,7 +48,7 @@ pub(super) struct Timers {
     previous: BTreeMap<Timer, u64>,
     running: BTreeMap<Timer, u64>,
     due: Option<u64>,
-    /// Indexes of placements for which no standby was found since the time and state version in `last_search`.
+    /// Placements (by store index) for which no standby host was found since `last_search`.
     without_standby: BTreeSet<u64>,
     last_search: (u64, u64),
 }
@@ -82,8 +82,8 @@ impl Timers {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
-    /// Whether to search now for a standby for the placement with this index. If not, a later round is
-    /// scheduled for the search.
+    /// Rate-limits searches for a standby host: whether to search now for the placement with this store
+    /// index. If not, a later round is scheduled for the search.
     pub(super) fn may_search_for_standby(&mut self, placement: u64, state: &State) -> bool {
         if self.now >= self.last_search.0 + STANDBY_SEARCH_INTERVAL_MS {
             self.without_standby.clear();

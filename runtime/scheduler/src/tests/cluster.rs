@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(super) const GIB: u64 = 1 << 30;
-/// The value of every lease.
+/// The value that every test host writes to its lease key.
 pub(super) const LEASE: &str = "1";
 
 pub(super) struct Cluster {

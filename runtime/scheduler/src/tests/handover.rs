@@ -386,7 +386,7 @@ fn start_is_cancelled_only_while_blocked_by_a_failure() {
     let cancel = |cluster: &Cluster, id| crate::cancel_start(&cluster.state, id);
     let (cancel_api, cancel_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
     assert!(cluster.write(&cancel_api));
-    // The agent may now be starting `web`.
+    // The agent may now be starting `web`, so cancelling that start must fail.
     assert!(!cluster.write(&cancel_web));
     assert_eq!(cancel(&cluster, "web"), None);
 }

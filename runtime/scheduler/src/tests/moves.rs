@@ -343,7 +343,8 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.explain_placement("web").host, "b");
 
-    // An older-version host cannot confirm, so its marker is removed after a grace period.
+    // A host running an older version cannot confirm its containers after a restore, so the scheduler stops
+    // waiting for it after a grace period.
     let mut cluster = restored();
     cluster.set_host_document("a", |host| host.facts.clear());
     cluster.stalled.insert("a");

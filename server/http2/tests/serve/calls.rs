@@ -81,7 +81,7 @@ async fn concurrent_calls_work_with_any_window_socket_and_table_size() {
 #[tokio::test(start_paused = true)]
 async fn calls_beyond_the_task_budget_all_complete() {
     let (_server, client) = connect_default().await;
-    // `h2` treats thousands of smaller unread frames as an attack.
+    // Send 256 bytes per call: the `h2` client treats thousands of unread frames smaller than that as an attack.
     let sent = [7; 256];
     for response in join_all((0..3_000).map(|_| call(&client, grpc_request("/busy"), &sent))).await {
         assert_eq!(response.expect("a response").0, sent);

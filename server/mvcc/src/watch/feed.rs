@@ -1,4 +1,4 @@
-//! A feed is the queue shared by all watches of one span, so that each change is queued only once.
+//! A feed is the queue of changes shared by all watches of one key range, so that each change is queued only once.
 
 use super::WatchCursor;
 use super::idle::IdleWatches;
@@ -6,7 +6,7 @@ use crate::history::Change;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Maximum changes queued per span. Beyond that, the slowest watches fall back to scanning the history.
+/// Maximum changes queued per watched key range. Beyond that, the slowest watches fall back to scanning the history.
 const MAX_QUEUED_CHANGES: usize = 1_000;
 
 /// The parameters of a watch's request for a batch of changes.
@@ -23,16 +23,17 @@ pub(super) type ChangeBatch = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
 pub(super) struct Feed {
-    /// The number of open watches on this span.
+    /// The number of open watches on this key range.
     pub(super) watches: usize,
     /// The slots of watches with no pending changes.
     pub(super) idle: IdleWatches,
-    /// The number of watches that received the last change, including watches of other spans.
+    /// How many watches received this feed's most recent change, including watches of other key ranges that
+    /// contain the key.
     pub(super) fanout: usize,
     /// The number of watches reading the queue, by the next revision they need.
     readers: BTreeMap<i64, usize>,
     queue: VecDeque<Change>,
-    /// The latest revision whose readers were dropped from the queue.
+    /// The latest revision evicted from the queue. Watches that still need it must scan the history.
     dropped: i64,
     /// The last batch, cached because the next watch usually requests the same one.
     cached_batch: Option<(BatchRequest, ChangeBatch)>,
@@ -91,7 +92,7 @@ impl Feed {
         self.trim();
     }
 
-    /// Drops all readers, because the queue has a gap.
+    /// Unregisters all watches that read the queue. Called when some changes bypass the queue, leaving it incomplete.
     pub(super) fn drop_all_readers(&mut self) {
         self.readers.clear();
         self.trim();
@@ -102,7 +103,7 @@ impl Feed {
         self.queue.range(self.position(from)..)
     }
 
-    /// The batch for a request. Skips `fill` if the request equals the previous one.
+    /// Returns the cached batch of changes if the request equals the previous one; otherwise calls `fill` to build it.
     pub(super) fn batch(&mut self, request: BatchRequest, fill: impl FnOnce(&Feed) -> ChangeBatch) -> ChangeBatch {
         if let Some((_, run)) = self.cached_batch.as_ref().filter(|(last, _)| *last == request) {
             return run.clone();

@@ -1,4 +1,5 @@
-//! The idle watches of a span, indexed so that a change visits only those it matches.
+//! The idle watches of a key range, indexed by event filter and start revision so that a change finds its
+//! matching watches without a full scan.
 
 use super::WatchSpec;
 use crate::version::Version;

@@ -1,4 +1,5 @@
-//! Finds the feeds that match a key: single keys and prefixes by lookup, other ranges by a linear scan.
+//! Finds the watch queues (feeds) whose key range contains a key: single keys and prefixes by lookup, other
+//! ranges by a linear scan.
 
 use super::WatchSpec;
 use crate::span::Span;
@@ -6,7 +7,7 @@ use berth_etcd3::Bytes;
 use berth_etcd3::kv::prefix_end;
 use std::collections::BTreeMap;
 
-/// Maps each watched span to its feed id.
+/// Maps each watched key range to the ID of its feed (shared change queue).
 #[derive(Debug, Default)]
 pub(super) struct FeedIndex {
     keys: BTreeMap<Bytes, usize>,
@@ -16,7 +17,7 @@ pub(super) struct FeedIndex {
 }
 
 impl FeedIndex {
-    /// Returns a span's feed id, calling `new` to create the feed if needed.
+    /// Returns the ID of a key range's feed (shared change queue), calling `new` to create the feed if needed.
     pub(super) fn add(&mut self, WatchSpec { key, end, .. }: &WatchSpec, new: impl FnOnce() -> usize) -> usize {
         if end.is_empty() {
             *self.keys.entry(key.clone()).or_insert_with(new)
@@ -28,12 +29,12 @@ impl FeedIndex {
         }
     }
 
-    /// The cost of one [`FeedIndex::find`] call.
+    /// The cost of one [`FeedIndex::find`] call, as the number of range comparisons and prefix lookups.
     pub(super) fn lookup_cost(&self) -> usize {
         self.ranges.len() + self.prefixes.len()
     }
 
-    /// The number of spans that require a linear scan.
+    /// The number of watched key ranges that are neither a single key nor a prefix, and so require a linear scan.
     pub(super) fn range_count(&self) -> usize {
         self.ranges.len()
     }

@@ -8,7 +8,7 @@ use crate::span::Span;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Maximum blocks skipped per call, since the event loop may be waiting.
+/// Maximum history blocks that a lagging watch skips per call, so that it does not block the event loop for long.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
 /// A block of consecutive whole revisions.
@@ -19,7 +19,7 @@ struct Block {
     keys: Box<[SharedKey]>,
 }
 
-/// The blocks built so far, by their exclusive end revision.
+/// The blocks of history indexed so far, keyed by their exclusive end revision.
 #[derive(Debug, Default)]
 pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 

@@ -1,4 +1,5 @@
-//! Authenticates requests by password, client certificate or host key, against the last published users.
+//! Authenticates requests by password, client certificate or the cluster hosts' shared key. Users are looked
+//! up in the latest applied state.
 
 pub(crate) mod basic;
 mod passwords;

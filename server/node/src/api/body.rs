@@ -31,7 +31,7 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    /// The approximate number of watchers of the last event; 1 for other bodies.
+    /// For a watch body, roughly how many watchers received its most recent event; 1 for other bodies.
     pub(crate) fn receivers(&self) -> u32 {
         match self {
             Body::Watch(watch) => watch.receivers(),
@@ -83,7 +83,8 @@ pub(crate) enum FormError {
     Overloaded,
 }
 
-/// Whether a body may be large enough to wait for memory, in which case the sender's class matters.
+/// Whether a request body may be so large that reading it has to wait for memory. If so, it matters whether
+/// the sender is unauthenticated, a user or a cluster host.
 pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
     incoming
         .size_hint()
@@ -91,7 +92,8 @@ pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
         .is_none_or(|bytes| bytes > SMALL_REQUEST_BYTES as u64)
 }
 
-/// Reads a body of at most `limit` bytes and returns it with its memory charge. A single-chunk body is not copied.
+/// Reads a body of at most `limit` bytes and returns it with its reservation in the memory budget. A
+/// single-chunk body is not copied.
 pub(crate) async fn read(
     mut incoming: Incoming,
     expects_continue: bool,

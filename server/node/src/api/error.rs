@@ -24,7 +24,7 @@ const STALE_DATA_MESSAGE: &str = "this member has old data, as after a restore o
 pub(crate) enum KeysError {
     /// Rejected by the store or by parameter validation; no effect.
     Store(StoreError),
-    /// The replica failed the request.
+    /// The request reached the Raft replica, which returned an error.
     Reply(ReplyError),
     /// Rejected before reaching the replica; no effect.
     Rejected(AdmissionError),
@@ -247,11 +247,11 @@ pub(crate) enum RouteError {
     NoMember(String),
     /// The member was permanently removed.
     MemberRemoved(String),
-    /// Another member has the URL.
+    /// Another member already uses the peer URL.
     PeerUrlExists,
     /// Another member has the id.
     MemberExists,
-    /// The change is not possible, for this reason.
+    /// The requested change conflicts with the current state; holds the reason.
     Conflict(String),
     /// The operation failed, or its outcome is unknown.
     Internal,

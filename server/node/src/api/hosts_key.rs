@@ -18,8 +18,8 @@ const CLUSTER_DIR: &[u8] = b"/_berth/cluster";
 pub(crate) struct HostsKey(pub(crate) watch::Receiver<HostsKeys>);
 
 impl HostsKey {
-    /// A key that matches no request, for a store that has left its cluster but may still have the cluster's
-    /// records in its history.
+    /// A host key that rejects every request. Used after leaving a cluster, when the store's history may
+    /// still contain cluster records that must stay protected.
     pub(crate) fn none() -> HostsKey {
         HostsKey(watch::channel(HostsKeys::default()).1)
     }
@@ -37,7 +37,7 @@ impl HostsKey {
     }
 }
 
-/// Rejects non-host access that touches the reserved directory.
+/// Rejects an access to `/_berth/cluster` by a client that is not a cluster host.
 pub(crate) fn check(path: &[u8], access: Access, recursive: bool) -> Result<(), KeysError> {
     let is_below = |path: &[u8], directory: &[u8]| {
         path.strip_prefix(directory)

@@ -19,7 +19,7 @@ pub(crate) struct WatchBody {
     shared: Arc<Shared>,
     guard: Option<Box<WatchGuard>>,
     _key: MemoryGuard,
-    /// The approximate number of watchers of the last event.
+    /// Roughly how many watchers received this watch's most recent event.
     receivers: u32,
     done: bool,
 }

@@ -8,13 +8,14 @@ use berth_wire::transaction::Write;
 
 use super::restore::RestoreOptions;
 
-/// The directory of the leases that container registrations are attached to.
+/// The v2 directory of the leases that keep containers' service discovery registrations alive.
 const ENGINE_LEASES: &str = "/_berth/leases";
 
-/// Deletes the engines' leases, and applies [`RestoreOptions::cluster_writes`].
+/// Deletes the container engines' service discovery leases from the restored store, and applies
+/// [`RestoreOptions::cluster_writes`].
 ///
-/// Each engine then re-registers its containers. Otherwise it would keep renewing registrations of containers
-/// removed after the backup.
+/// Losing its lease makes each container engine register its current containers again. Otherwise it would
+/// keep alive the registrations of containers that were removed after the backup.
 pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
     let mut keys = BTreeMap::new();
     if let Ok(directory) = Key::parse(DIRECTORY)
@@ -26,7 +27,7 @@ pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
     writes.push(Write::delete(ENGINE_LEASES.to_owned()));
     for kind in writes.iter().filter_map(to_store_command) {
         let cluster_ms = store.cluster_ms();
-        // Deleting a key that the backup lacks fails, and changes nothing.
+        // Ignore errors: deleting a key that is not in the backup fails harmlessly.
         drop(store.apply(&Command { cluster_ms, kind }));
     }
 }

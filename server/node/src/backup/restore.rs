@@ -33,7 +33,8 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// The file with the cluster CA's private keys. Without it, the encrypted cluster records are omitted.
     pub ca_keys: Option<PathBuf>,
-    /// Given the backup's keys about hosts and their containers, the values to set and the keys or directories to delete.
+    /// Callback that updates the backup's stale host and container records. It receives those keys with their
+    /// values, and returns the sets and deletes to apply.
     pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
 }
 
@@ -85,7 +86,7 @@ pub enum RestoreError {
         /// The CA key file that was tried.
         path: PathBuf,
     },
-    /// The restored store would not know the host that it belongs to.
+    /// This host is in a cluster, but the backup has no host records, so the restored store would not list this host.
     #[error(
         "this host is in a cluster, and the backup is of a store without hosts. Start berth with its old store, run berth leave, \
          and then restore without --initial-cluster"
@@ -268,9 +269,9 @@ fn read_etcd(path: &Path, file: File, skip_hash_check: bool) -> Result<(BackupHe
     Ok((header, digest, store))
 }
 
-/// Derives the new cluster's members. Their ids include the backup's digest, so the same URLs and token give
-/// new ids. They also include the number of `changes` to the backup's keys, so that Berth versions that
-/// restore different states cannot form one cluster.
+/// Derives the new cluster's members. The backup's digest is hashed into their IDs, so that they differ from
+/// the old IDs even with the same URLs and token. So is `changes`, the number of writes that the restore
+/// made, so that Berth versions that restore a backup differently cannot form one cluster.
 fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
     let Some(initial) = &options.initial_cluster else {
         return Ok(NewMember::default());

@@ -43,7 +43,7 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
     })
 }
 
-/// The name of a host that is too old to create or restore an encrypted backup.
+/// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
 fn outdated_host(store: &Store) -> Option<String> {
     let hosts = store
         .view()

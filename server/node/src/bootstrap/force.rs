@@ -220,7 +220,8 @@ mod tests {
             index,
             term: 3,
             data: command.encode().into(),
-            // An arbitrary proposer incarnation and sequence number.
+            // The entry's context identifies the proposal: an arbitrary ID for the proposing process, then a
+            // sequence number.
             context: [7_u64.to_be_bytes(), index.to_be_bytes()].concat().into(),
             ..Entry::default()
         }

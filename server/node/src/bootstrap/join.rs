@@ -57,8 +57,9 @@ pub(crate) async fn join(
     }
 }
 
-/// Checks that the cluster matches the flags and derives the member's initial state. For hosts, the
-/// certificate identifies the cluster, and the member list may be stale because of a concurrent join.
+/// Checks that the existing cluster matches the flags, and derives the joining member's initial state. The
+/// check is looser for a container host: its certificate already identifies the cluster, and its member list
+/// may be stale if another host is joining concurrently.
 fn validate_join(
     initial: &InitialCluster,
     own: &InitialMember,

@@ -1,4 +1,5 @@
-//! Per-connection accounting of memory that is charged without waiting: buffers, calls, small requests and watches.
+//! Tracks the memory that each connection allocates without waiting for a pool: buffers, gRPC calls, small
+//! requests and watches.
 
 use super::{Budget, MemoryShares, Pool, lock};
 use futures_util::task::AtomicWaker;
@@ -7,7 +8,8 @@ use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// One connection, or all unauthenticated connections together, may use 1/N of a share.
+/// Divides a memory pool's size to give the quota of one connection. All unauthenticated connections share a
+/// single such quota.
 const ALLOWANCE_DIVISOR: usize = 4;
 
 /// Flag bit in [`Account::bytes`]: the connection is closing, and its bytes count as free.
@@ -22,7 +24,7 @@ pub(crate) enum ConnectionClass {
     Host,
 }
 
-/// How much of the pools a connection may hold or wait for.
+/// A connection's quota: how many bytes of each shared memory pool it may hold or wait for.
 #[derive(Debug)]
 pub(super) struct ConnectionQuota {
     pub(super) arrived: Pool,
@@ -43,7 +45,8 @@ impl ConnectionQuota {
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     open: Mutex<BTreeMap<u64, Weak<Account>>>,
-    /// Signed, because a close can race ahead of a charge.
+    /// Total bytes used by all connections. It can briefly be negative, if closing a connection subtracts
+    /// bytes that another thread has not added yet.
     bytes: AtomicIsize,
 }
 
@@ -70,7 +73,7 @@ pub(crate) struct Account {
     task: AtomicWaker,
 }
 
-/// Bytes charged to an account, released on drop.
+/// Guard that counts bytes towards a connection's memory usage until dropped.
 #[derive(Debug)]
 pub(crate) struct MemoryGuard {
     pub(crate) account: Arc<Account>,
@@ -101,8 +104,9 @@ impl Budget {
             .for_each(|account| account.close());
     }
 
-    /// Closes the connections using the most memory until 1/16 of the share is free, to amortize the full
-    /// scan. Unauthenticated connections go first while they exceed their allowance.
+    /// Closes the connections using the most memory until 1/16 of the memory for connections is free, so that
+    /// this scan of all connections runs rarely. Unauthenticated connections are closed first while they
+    /// exceed their shared quota.
     fn reclaim(&self) {
         let share = self.shares.connections;
         let accounts = self
@@ -129,7 +133,8 @@ impl Budget {
 }
 
 impl Account {
-    /// Charges memory without waiting. If the share is exhausted, connections are closed, possibly this one.
+    /// Adds `bytes` to the connection's memory usage without waiting. If all connections together then exceed
+    /// their limit, some are closed, possibly this one.
     pub(crate) fn track_memory(self: &Arc<Self>, bytes: usize) -> MemoryGuard {
         let mut charge = MemoryGuard {
             account: Arc::clone(self),

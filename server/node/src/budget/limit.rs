@@ -17,8 +17,9 @@ pub(crate) fn memory_limit() -> u64 {
         .fold(machine, u64::min)
 }
 
-/// `own` is the content of `/proc/self/cgroup`. In a container its paths may not exist, and the mount root is
-/// the process's cgroup.
+/// The lowest memory limit of the process's cgroup and its ancestors. `own` is the content of
+/// `/proc/self/cgroup`. In a container the paths listed there may not exist, and the mount root is the
+/// process's cgroup.
 pub(super) fn cgroup_limit(mounts: &Path, own: &str) -> Option<u64> {
     let of_hierarchy = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;

@@ -1,5 +1,5 @@
-//! Accounting for readers that pin an old version of the store. A pin is free at first and retains at most
-//! the bytes written since.
+//! Memory accounting for readers that keep an old version of the copy-on-write store alive (pin it). A pin
+//! uses no extra memory at first, and later at most as much as has been written since it was created.
 
 use super::{Account, Budget, lock};
 use std::collections::BTreeMap;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Pins {
-    /// Oldest first.
+    /// The active pins on old store versions, by ID, oldest first.
     open: BTreeMap<u64, Pinned>,
-    /// Bytes that have been written since the start.
+    /// Total bytes written to the store since the member started.
     written: u64,
     /// Last observed value of the bytes-written counter, which is reset when a snapshot is installed.
     counter: u64,
@@ -51,9 +51,9 @@ impl Account {
 }
 
 impl Budget {
-    /// Closes readers that may pin too much memory, given `counter` bytes written and `stored` bytes of keys.
-    /// Recent pins together retain at most the bytes written since their creation, and older pins at most
-    /// their own sizes.
+    /// Closes connections whose reads may keep too much old store data in memory. `counter` is the store's
+    /// bytes-written counter and `stored` the current size of its keys. The estimate is an upper bound: the
+    /// bytes written since their creation for all recent pins together, and its own size for each older pin.
     pub(crate) fn check_pins(&self, counter: u64, stored: u64) {
         let half = self.shares.keys.saturating_sub(stored) / 2 + self.shares.pinned / 2;
         let mut pins = lock(&self.pins);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A request larger than the pool acquires the whole pool.
+/// A semaphore that counts bytes of memory. A request for more than the pool's size acquires the whole pool.
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) size: usize,
@@ -40,7 +40,8 @@ impl Pool {
         )
     }
 
-    /// Always true while there are waiters, since the first waiter takes all free permits.
+    /// Whether the pool has no free bytes. Always true while there are waiters, since the first waiter takes
+    /// all free permits.
     pub(super) fn is_exhausted(&self) -> bool {
         self.free.available_permits() == 0
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Responses up to this size are covered by the base charge of their call or connection.
+/// Responses up to this size need no memory reservation: the fixed overhead counted per call or connection covers them.
 const MAX_UNRESERVED_BYTES: usize = 4 << 10;
 
 /// Responses up to this size do not queue behind other connections' large responses, provided their own
@@ -15,14 +15,15 @@ const MAX_UNRESERVED_BYTES: usize = 4 << 10;
 const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 const LOW_USAGE_BYTES: usize = 1 << 20;
 
-/// Under contention, a client gets this long to read a response, plus 1 ms per `BYTES_PER_MS` unsent bytes.
+/// When memory is scarce, a client is disconnected unless it reads a response within this time, plus 1 ms per
+/// `BYTES_PER_MS` unsent bytes.
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const BYTES_PER_MS: usize = 4 << 10;
 
 /// How often responses that wait for memory check for slow readers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Encoded responses that hold a part of the pool, oldest first.
+/// Encoded but unsent responses that hold memory from the response pool, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct UnsentResponses {
     responses: BTreeMap<u64, (Instant, usize, Arc<Account>)>,
@@ -34,7 +35,7 @@ pub(super) struct UnsentResponses {
 pub(crate) enum Reservation {
     Free,
     Charged(MemoryGuard),
-    /// Permits from the connection's allowance and from the shared pool.
+    /// Memory reserved from both the connection's quota and the shared response pool.
     Pooled(Arc<Account>, [Permit; 2]),
 }
 
@@ -46,7 +47,7 @@ struct ReservedBuffer {
 }
 
 impl Account {
-    /// None if the response would have to wait.
+    /// Reserves memory for a response, or returns `None` if that would require waiting.
     pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         if bytes <= MAX_UNRESERVED_BYTES || self.class() == ConnectionClass::Host {
             return Some(Reservation::Free);
@@ -71,14 +72,15 @@ impl Account {
         match self.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                // While waiting, the caller pins the values it is going to encode.
+                // While it waits for memory, the caller keeps the values it has read alive, so count them as
+                // pinned memory.
                 let _values = self.pin(bytes as u64);
                 self.reserve_before_read(bytes).await
             }
         }
     }
 
-    /// Like `reserve`, for a caller that has not read the values yet and so pins nothing.
+    /// Like `reserve`, for a caller that has not read from the store yet and so keeps no values alive while it waits.
     pub(crate) async fn reserve_before_read(self: &Arc<Self>, bytes: usize) -> Reservation {
         Box::pin(self.wait_for_capacity(bytes)).await
     }

@@ -1,7 +1,8 @@
-//! Memory accounting for request bodies, charged as they arrive.
+//! Memory accounting for request bodies, which are counted as their bytes arrive.
 //!
-//! Partially read bodies could fill a pool and deadlock. So when the first pool is exhausted, a body waits
-//! once to reserve its entire remainder from a second pool, whose holders can always finish.
+//! Partially read bodies could fill the memory pool and deadlock, each waiting for more. So when that pool is
+//! exhausted, a request reserves memory for the entire rest of its body from a fallback pool, and can then
+//! finish without waiting again.
 
 use super::{Account, ConnectionClass, MemoryGuard, Permit, WAIT_TIMEOUT};
 use std::sync::Arc;
@@ -10,16 +11,17 @@ use std::time::Duration;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Requests up to this size never wait: they fit in HTTP/2's initial flow-control window.
+/// Requests up to this size never wait for memory: they fit in HTTP/2's initial flow-control window.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
-/// Larger requests are charged in steps of this size; the first step never waits.
+/// Large request bodies reserve memory in increments of this size. The first increment is granted without waiting.
 const RESERVATION_STEP_BYTES: usize = 16 << 10;
 
 /// Timeout for receiving a body, excluding time spent waiting for memory.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Under contention, a connection must send this many bytes per interval to keep its memory.
+/// When memory is scarce, an upload fails as stalled unless its connection sends this many bytes per
+/// `PROGRESS_INTERVAL`.
 const MIN_PROGRESS_BYTES: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -32,7 +34,8 @@ pub(crate) struct Upload {
     /// The declared body size, or the size limit if unknown.
     expected: usize,
     arrived: usize,
-    /// Bytes not covered by `permits`.
+    /// The request's bytes that are not reserved from a pool, and count towards the connection's own memory
+    /// usage instead.
     charge: MemoryGuard,
     permits: Vec<Permit>,
     permitted: usize,
@@ -43,7 +46,7 @@ pub(crate) struct Upload {
 struct Timer {
     deadline: Instant,
     next_check: Instant,
-    /// [`Account::received`] at the last check.
+    /// The connection's received-bytes counter ([`Account::received`]) at the last progress check.
     received: usize,
 }
 
@@ -127,12 +130,13 @@ impl Upload {
         }
     }
 
-    /// Charges the memory that the decoded request uses in addition to its body.
+    /// Accounts for the memory that the decoded request uses in addition to its raw body.
     pub(crate) fn add(&mut self, bytes: usize) {
         self.charge.set(self.charge.bytes() + bytes);
     }
 
-    /// Moves the pool reservation to the connection's account, for a call that may stay open indefinitely.
+    /// Releases the request's pool permits and counts its bytes towards the connection's own usage instead,
+    /// so that a long-lived call does not tie up the pool.
     pub(crate) fn move_to_account(&mut self) {
         let permitted = std::mem::take(&mut self.permitted);
         self.add(permitted.min(self.arrived));

@@ -156,8 +156,8 @@ impl PortService {
     }
 }
 
-/// Charges a body's bytes to the memory budget as they arrive, doubled to cover the decoded copy. The
-/// handlers limit the body size.
+/// Counts a request body towards the memory budget as it arrives, at twice its size to cover the decoded
+/// copy. The handlers limit the body size.
 fn track_body_memory(body: Incoming, charge: Arc<Mutex<MemoryGuard>>) -> axum::body::Body {
     axum::body::Body::new(body.map_frame(move |frame| {
         let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
@@ -258,7 +258,8 @@ async fn serve_with_hyper<S: Socket>(
     let streaming_response = Mutex::new(None);
     let service = service_fn(|request: Request<Incoming>| {
         state.set_processing();
-        // Do this outside the future: hyper checks for EOF before polling the future for the first time.
+        // Call `defer_eof` before creating the response future, because hyper checks for client EOF before it
+        // first polls that future.
         if request.body().is_end_stream() && !may_wait(&request) {
             state.defer_eof();
         }

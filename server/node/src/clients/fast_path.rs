@@ -141,7 +141,8 @@ pub(crate) async fn serve<S: Socket>(
 
 /// The result of parsing the start of the read buffer.
 enum BufferedRequest {
-    /// A complete request, consumed from the buffer. Its memory charge is released after the response.
+    /// A complete request, consumed from the buffer, with a guard that accounts for its memory until the
+    /// response is done.
     Request(Result<AuthorizedRequest, KeysError>, MemoryGuard),
     /// An incomplete request; `true` if the headers are complete and only body bytes are missing.
     Partial(bool),
@@ -183,7 +184,7 @@ impl<S: Socket> Connection<'_, S> {
                     let name = self.io.state.client_name();
                     auth::authorize_without_password(app, name.map(|name| &**name), key, request)
                 });
-                // Small requests are covered by the connection's base memory charge.
+                // The fixed overhead counted per connection covers small requests, so account only for the excess.
                 (
                     authorized,
                     self.io

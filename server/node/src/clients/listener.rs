@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 /// File descriptors reserved for the WAL, snapshots and the rest of the process, capped at half of `RLIMIT_NOFILE`.
 const RESERVED_FDS: usize = 256;
 
-/// Base memory charge of a connection, before its first request.
+/// Fixed memory overhead counted for each connection, before it sends any request.
 const CONNECTION_BYTES: usize = 6 << 10;
 const TLS_CONNECTION_BYTES: usize = 24 << 10;
 /// TCP keepalive settings. A watch may be idle for days, so without probes a dead client would hold its
@@ -146,7 +146,8 @@ pub(crate) fn serve(
     ServerHandle { phase, alive }
 }
 
-/// `port` is dropped after the listener, so the address is free by the time shutdown completes.
+/// Accepts connections until shutdown starts. `port` is dropped after `listener`, so the address is free
+/// again by the time shutdown is reported as complete.
 async fn accept_until_shutdown(port: Arc<Port>, listener: TcpListener, tls: Option<Arc<Tls>>) {
     let mut phase = port.phase.clone();
     tokio::select! {

@@ -1,6 +1,8 @@
-//! gRPC responses that the client is not reading count against the backlog limit in [`crate::waiting`].
+//! Detects gRPC responses that the client is not reading, and counts them against the memory limit for slow
+//! readers in [`crate::backlog`].
 //!
-//! They count only after stalling for a while, because a 1 MiB event is briefly queued for every watcher.
+//! A response counts only after it has stalled for a while, because a 1 MiB event is briefly queued for every
+//! watcher even when all are reading.
 
 use crate::backlog::{Backlog, StalledResponse};
 use crate::http::timeouts::STALL_TIMEOUT_MS;

@@ -28,7 +28,8 @@ const MAX_READ_AHEAD_BYTES: usize = 8 << 10;
 /// Event lines are batched into one write up to this size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Longer event lines are shared between watchers instead of copied.
+/// Watch event lines up to this size are copied into the connection's output buffer. Longer ones are sent
+/// from a buffer that all watchers share.
 const MAX_COPIED_BYTES: usize = 16 << 10;
 
 /// Tokio's timer resolution; shorter sleeps would be rounded up.
@@ -53,7 +54,8 @@ pub(crate) async fn send<S: Socket>(
             shared.send_cost.record(started.elapsed());
         }
         if let Some(line) = long.take() {
-            // The event's text is accounted for once, for all its watchers.
+            // Count 0 bytes for this connection: the shared event text is already counted once in the backlog
+            // for all its watchers.
             write(io, shared, &line, 0).await?;
             write(io, shared, if open { b"\r\n" } else { b"\r\n0\r\n\r\n" }, 0).await?;
         }

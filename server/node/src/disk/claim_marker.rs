@@ -1,4 +1,5 @@
-//! The `claimed` marker file: another cluster claims this member as its own, so the member serves no clients.
+//! The `claimed` marker file. It records that another cluster still lists this member, as after a restore
+//! from a backup. The member's data is then stale, so it serves no clients.
 
 use crate::disk::error::DiskError;
 use crate::disk::files;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Size limit for the marker file, which holds the repair instructions.
 const MAX_TEXT_BYTES: u64 = 64 << 10;
 
-/// Persists another cluster's claim on this member across restarts.
+/// The marker file that records, across restarts, that another cluster still lists this member as one of its own.
 #[derive(Debug)]
 pub(crate) struct ClaimMarker {
     path: PathBuf,

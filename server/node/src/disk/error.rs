@@ -19,7 +19,7 @@ pub enum DiskError {
     /// Written by another version of this program.
     #[error("{} has format version {found}, this program supports {known}", path.display())]
     Version {
-        /// The file.
+        /// The file with the unsupported format version.
         path: PathBuf,
         /// The file's format version.
         found: u64,
@@ -39,7 +39,7 @@ pub enum DiskError {
     /// The data is corrupt.
     #[error("{} is damaged at byte {offset}: {reason}", path.display())]
     Corrupt {
-        /// The file or directory.
+        /// The corrupt file or directory.
         path: PathBuf,
         /// The byte offset at which the corruption was detected.
         offset: u64,
@@ -49,7 +49,7 @@ pub enum DiskError {
     /// A system call failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// The file or directory.
+        /// The file or directory that the failed system call operated on.
         path: PathBuf,
         /// The operation that failed.
         action: &'static str,

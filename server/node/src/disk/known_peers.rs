@@ -14,7 +14,7 @@ const FORMAT_NAME: &str = "berth-acquaintances";
 /// File format version. Unknown versions are rejected.
 const VERSION: u64 = 1;
 
-/// Far more members than any cluster has; further peers are rejected.
+/// Maximum number of recorded peers, far more than any cluster has. Further peers are rejected.
 const MAX_KNOWN_PEERS: usize = 4_096;
 
 /// Limit on tracked peers that are not (yet) members. Anyone who can reach the port can claim any ID, so
@@ -31,7 +31,7 @@ pub(crate) struct KnownPeers {
 /// Maps member IDs to data directory IDs.
 #[derive(Debug, Default)]
 struct PeerTable {
-    /// Mirrors the file on disk.
+    /// The data directory ID of each known member, as stored in the file on disk.
     members: BTreeMap<u64, u64>,
     non_members: BTreeMap<u64, u64>,
 }

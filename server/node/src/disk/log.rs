@@ -85,7 +85,7 @@ impl Log {
 #[derive(Debug, Default)]
 pub(super) struct OsFiles {
     metrics: Arc<DiskMetrics>,
-    /// Set for background work that runs concurrently with WAL writes.
+    /// The I/O throttle. Set only for background work, so that it does not slow down concurrent WAL writes.
     throttle: Option<IoThrottle>,
 }
 

@@ -82,7 +82,7 @@ struct State {
     next: u64,
     /// Segments to remove, oldest first.
     retired: VecDeque<PathBuf>,
-    /// A permanent error.
+    /// The error that stopped the preallocation thread, if any.
     failed: Option<DiskError>,
     stop: bool,
 }
@@ -233,7 +233,7 @@ impl Shared {
                 path: wal::path(&self.dir, number),
             });
         }
-        // The WAL has just finished that segment, and it is only read again on restart.
+        // Evict the segment that the WAL has just filled from the page cache, since it is only read again on restart.
         files::drop_page_cache(&wal::path(&self.dir, number.saturating_sub(2)));
         let system = OsFiles::background(self.throttle.clone());
         wal::preallocate(&system, &self.dir, number, self.options.segment_bytes)

@@ -86,7 +86,7 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
     wait_until_closed(snapshot)
 }
 
-/// sled's threads may write until they release its lock.
+/// Waits until sled releases the database's file lock, because its background threads may write until then.
 fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
     let path = snapshot.join("db");
     let (file, deadline) = (files::open(&path)?, Instant::now() + LOCK_TIMEOUT);

@@ -21,13 +21,13 @@ const FILE_FORMAT: u64 = 2;
 
 const MANIFEST_FORMAT_NAME: &str = "berth-snapshot";
 
-/// The file that stores [`SnapshotMeta::level`]. It is separate because older releases reject unknown
-/// manifest lines but ignore extra files.
+/// Name of the file that stores the snapshot's feature level ([`SnapshotMeta::level`]). The level is not in
+/// the manifest because older releases reject unknown manifest lines but ignore extra files.
 const FEATURE_LEVEL_FILE: &str = "level";
 const FEATURE_LEVEL_FILE_VERSION: u64 = 1;
 
-/// sled needs several times the CPU and I/O of a plain file and cannot be throttled. Above this size it
-/// stalls the WAL for seconds.
+/// Largest snapshot that is stored in a sled database. sled needs several times the CPU and I/O of a plain
+/// file and cannot be throttled, so a larger one would stall the WAL for seconds.
 const MAX_DATABASE_SNAPSHOT_BYTES: u64 = 64 << 20;
 
 /// A handle for the thread that writes snapshots.
@@ -40,9 +40,9 @@ pub(crate) struct Snapshots {
 struct Inner {
     dir: PathBuf,
     throttle: IoThrottle,
-    /// One snapshot at a time.
+    /// Held while saving, so that only one snapshot is written at a time.
     saving: Mutex<()>,
-    /// The published generations.
+    /// The complete snapshots currently on disk.
     generations: Mutex<RetainedSnapshots>,
 }
 
@@ -265,7 +265,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
             "index" => rest.parse().map(|index| manifest.mark.index = index).ok(),
             "term" => rest.parse().map(|term| manifest.mark.term = term).ok(),
             "voter" => rest.parse().map(|voter| manifest.mark.voters.push(voter)).ok(),
-            // Missing in snapshots from older releases.
+            // The `roster` line holds the cluster membership. Snapshots from older releases do not have it.
             "roster" => read_membership(&rest).map(|membership| manifest.mark.membership = membership),
             "digest" => u64::from_str_radix(&rest, 16)
                 .map(|digest| manifest.digest = digest)
@@ -310,8 +310,9 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
 /// Loads a snapshot. Its files are checked against the manifest before sled opens them: corrupt files can
 /// make sled panic, and it mistakes a leftover `*.generating` file for its latest state.
 ///
-/// Older releases read the database in place. If sled rewrote it then, only the state digest can be verified,
-/// which is accepted only as a last resort.
+/// Older releases opened the database in place, which may have let sled rewrite its files. The file checksums
+/// then no longer match and only the state digest can be verified, so such a snapshot is accepted only if
+/// `is_last_resort` is set.
 fn load(generation: &Path, position: Position, is_last_resort: bool) -> Result<(SnapshotMeta, Store), DiskError> {
     let mut manifest = read_manifest(&manifest_path(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {

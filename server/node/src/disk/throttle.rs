@@ -21,7 +21,8 @@ const TRUNCATE_STEP_BYTES: u64 = 2 << 20;
 const PAUSE_FACTOR: u32 = 3;
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
-/// Zero-filling the next segment becomes urgent once the WAL has grown by 1/N of a segment since the fill started.
+/// Zero-filling the next WAL segment stops being throttled once the WAL has grown, since the fill started, by
+/// the segment size divided by this.
 const ZERO_FILL_SLACK_DIVISOR: u64 = 4;
 
 /// Throttles one thread's background I/O in favor of the WAL. Clones share state.
@@ -48,7 +49,7 @@ impl IoThrottle {
         self.is_awaited.load(Ordering::Relaxed)
     }
 
-    /// Starts a job that becomes urgent once the WAL has grown by `slack_bytes`.
+    /// Starts a background I/O job, which is throttled until the WAL has grown by `slack_bytes`.
     pub(super) fn start_job(&self, slack_bytes: u64) -> ThrottledJob<'_> {
         ThrottledJob {
             throttle: self,
@@ -57,8 +58,9 @@ impl IoThrottle {
         }
     }
 
-    /// Zero-fills the next segment. If that becomes urgent, the remainder is only `fallocate`d. Syncs in that
-    /// range must also write metadata, a small cost next to the large writes that cause this.
+    /// Zero-fills the next WAL segment in throttled steps. If the WAL will need it soon, the rest is only
+    /// allocated with `fallocate`. Later fsyncs in that range must then also write metadata, which costs
+    /// little compared with such a heavy write load.
     pub(super) fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
         let (mut job, mut at) = (self.start_job(to / ZERO_FILL_SLACK_DIVISOR), from);
         while to.saturating_sub(at) > WRITE_STEP_BYTES {
@@ -94,7 +96,7 @@ impl IoThrottle {
     }
 }
 
-/// A background I/O job that pauses between steps until it becomes urgent.
+/// A background I/O job that pauses between steps, until the WAL is waiting for it or has grown past a threshold.
 #[derive(Debug)]
 pub(super) struct ThrottledJob<'a> {
     throttle: &'a IoThrottle,

@@ -12,13 +12,13 @@ use std::time::Duration;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) const MAX_POLLS: usize = 5;
 
-/// Below the minimum, batches do not wait. The estimate is capped at the maximum, where the fsync cost per
-/// request is already small.
+/// Range for the estimated number of concurrent writers. With fewer than the minimum, batches are committed
+/// without waiting. At the maximum, the fsync cost per request is already small.
 const MIN_CLIENTS: usize = 12;
 pub(super) const MAX_CLIENTS: usize = 128;
 
-/// The client estimate decays by one per `BATCHES_PER_CLIENT` batches, and resets after `IDLE_RESET_MS`
-/// without a batch.
+/// The estimated number of concurrent writers drops by one every `BATCHES_PER_CLIENT` batches, and resets to
+/// zero after `IDLE_RESET_MS` without a batch.
 const BATCHES_PER_CLIENT: usize = 16;
 const IDLE_RESET_MS: Millis = 10;
 

@@ -138,7 +138,8 @@ impl EventLoop {
         self.transfer_leadership_if_disk_full(now);
         if self.initialized_term != status.term {
             self.initialized_term = status.term;
-            // As in etcd, each member's URLs and name use one store index each, and so does the cluster version.
+            // Start at the same v2 store index as a new etcd cluster, which uses two indexes per member (URLs
+            // and name) and one for the cluster version.
             let first = 2 * self.replica.membership().voters.len() as u64 + 1;
             self.advance_store_index(self.replica.store().index(), first);
         }
@@ -186,9 +187,9 @@ impl EventLoop {
         }
     }
 
-    /// Whether to drop a `MsgAppend` because the WAL is nearly full. A leader with free space would fill it,
-    /// which is fatal, and will resend dropped entries. A leader without space only sends writes that the
-    /// reserve is meant for.
+    /// Whether to drop a `MsgAppend` because the local WAL is nearly full; running out of space would be
+    /// fatal. Entries are dropped only if the leader has free space, and it resends them later. A leader
+    /// whose own disk is full sends only small writes, which fit in the WAL's reserve.
     pub(super) fn cannot_store(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
@@ -197,8 +198,9 @@ impl EventLoop {
             && self.effects.peers.cluster().peer_log_space(message.from) == LogSpace::Available
     }
 
-    /// If the leader's WAL cannot grow, transfers leadership to a member with free space; in-flight writes
-    /// still fit. If no member has space, leader changes would only use up the reserve.
+    /// If the leader's disk is full, transfers leadership to a member with free space; in-flight writes still
+    /// fit in the WAL. If no member has space, it stays leader, because elections would only use up the
+    /// remaining WAL space.
     fn transfer_leadership_if_disk_full(&mut self, now: Millis) {
         if self.free_space.is_available() {
             self.leads_with_full_disk = false;

@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 /// Larger writes use a separate pool, so that small writes do not queue behind them.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// Maximum concurrent writes per pool. The replica's remaining slots are for large writes and for hosts.
+/// Maximum concurrent writes admitted by one memory pool: half of the replica's request limit, so that small
+/// writes leave capacity for large writes and for cluster hosts.
 const MAX_WRITES: usize = MAX_REQUESTS / 2;
 
 /// Events trimmed from the v2 history per step.
@@ -84,7 +85,8 @@ impl Handle {
             .await
             .map_err(|_| AdmissionError::Overloaded)?
         };
-        // Check after waiting, so that only writes holding a permit can overshoot the limit.
+        // Check the memory limit for keys only after acquiring the permit, so that only writes already
+        // admitted can overshoot it.
         let view = &self.shared.published.load().view;
         let is_full = class != ConnectionClass::Host && view.bytes() + bytes as u64 > budget.shares.keys
             || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
@@ -100,7 +102,7 @@ impl Handle {
             sleep(RETRY_INTERVAL).await;
         }
         if self.is_history_above(self.shared.budget.shares.history) {
-            // If trimming fails, the write itself reports the cause.
+            // Ignore a failure to trim the v2 event history: the client's write will report the underlying cause.
             self.trim_history().await;
         }
         permit
@@ -114,8 +116,8 @@ impl Handle {
         self.shared.budget.history_bytes.load(Ordering::Relaxed) > bytes
     }
 
-    /// Evicts large events from the v2 history by proposing no-op index bumps, which members of all versions
-    /// apply identically.
+    /// Pushes large events out of the fixed-length v2 event history by proposing no-op writes, which members
+    /// of all Berth versions apply identically.
     async fn trim_history(&self) -> Option<()> {
         let _guard = self.trimming.lock().await;
         for _ in 0..HISTORY_EVENTS / TRIM_BATCH_EVENTS {

@@ -11,7 +11,7 @@ use tokio_rustls::server::TlsStream;
 
 /// Plaintext bytes encrypted per non-blocking write. Limits the ciphertext buffered when the socket is full.
 const MAX_PLAIN_BYTES: usize = 16 << 10;
-/// Read size during a streaming response.
+/// Buffer size for reading from the client while a streaming response is being sent.
 const MAX_RECEIVED_BYTES: usize = 512;
 
 /// A connection that supports non-blocking writes.
@@ -116,7 +116,7 @@ impl Socket for TlsStream<TcpStream> {
 
     fn try_close_notify(&mut self) {
         self.get_mut().1.send_close_notify();
-        // The connection closes regardless.
+        // Ignore flush errors: the connection is closing anyway.
         drop(self.try_flush());
     }
 }

@@ -1,4 +1,5 @@
-//! Connection timeouts. Requests only record their phase and a timestamp, which one lazy timer per connection checks.
+//! Connection timeouts. A request only records its current phase and a timestamp. One timer per connection
+//! checks these periodically, so no timer is set per request.
 
 use crate::backlog::{Backlog, StalledResponse};
 use crate::budget::{Account, MemoryGuard};
@@ -103,8 +104,9 @@ impl ConnectionState {
         self.enter_phase(IDLE);
     }
 
-    /// Marks a response as imminent, so that a client that half-closes still receives it. For a client
-    /// waiting on an event, EOF means a disconnect instead.
+    /// Hides the client's EOF from hyper until the response is sent, so that a client that half-closes its
+    /// socket still receives it. Not used for watches and other long waits, where EOF means that the client
+    /// has disconnected.
     pub(crate) fn defer_eof(&self) {
         self.response_state.store(RESPONSE_PENDING, Ordering::Relaxed);
     }
@@ -154,8 +156,9 @@ impl ConnectionState {
         self.response_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Charges a stalled response to the backlog, and returns true if the connection was evicted to free
-    /// memory. `entry` holds the stall's start time and backlog entry between calls.
+    /// Counts a stalled response towards the memory limit for slow readers, and returns true if the
+    /// connection was evicted to free memory. `entry` holds the stall's start time and backlog entry between
+    /// calls.
     pub(crate) fn is_evicted(
         &self,
         entry: &mut Option<(u64, StalledResponse)>,
@@ -237,7 +240,7 @@ pub(crate) struct TrackedSocket<S> {
     lines: RequestLines,
     /// Normalized bytes that hyper has not read yet.
     normalized: Vec<u8>,
-    /// Memory charge for hyper's read buffer, which grows to the largest request.
+    /// Counts hyper's read buffer, which grows to the largest request, towards the connection's memory usage.
     pub(crate) buffer: MemoryGuard,
     /// Bytes received of the current request.
     request_bytes: usize,

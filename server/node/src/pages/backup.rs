@@ -125,7 +125,8 @@ pub(crate) async fn backup(
     Ok(([(header::CONTENT_TYPE, content_type), cluster_id], body).into_response())
 }
 
-/// Runs [`secrets::protect_secrets`] on the blocking pool.
+/// Removes or encrypts the secrets in the backup's copy of the store, by running [`secrets::protect_secrets`]
+/// on the blocking pool.
 async fn protect_secrets(app: &App, store: &mut Store, id: &str) -> Option<bool> {
     let (mut copy, keys, id) = (store.clone(), app.ca_keys.clone(), id.to_owned());
     let protecting = spawn_blocking(move || (secrets::protect_secrets(&mut copy, keys.as_deref(), &id), copy));

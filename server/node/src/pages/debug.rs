@@ -41,7 +41,7 @@ fn redact_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
             && ["username", "-user", "password", "-discovery", "-u"]
                 .iter()
                 .any(|suffix| flag.ends_with(suffix));
-        // As in -uroot:password.
+        // A short flag may have its value attached, as in `-uroot:password`.
         let has_joined_value = is_flag && flag.contains(':');
         let is_value = std::mem::replace(&mut follows_secret_flag, is_secret && value.is_none());
         if is_value || has_joined_value || !is_flag && argument.contains('@') {

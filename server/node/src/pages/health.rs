@@ -1,5 +1,5 @@
 //! `/health`: checks that there is a leader, a quorum read succeeds in time, the disk accepts writes, no
-//! other cluster claims this member, and the keys are within their quota and memory budget.
+//! other cluster lists this member as its own, and the keys are within their quota and memory budget.
 
 use crate::api::App;
 use crate::api::error::{RouteError, require_method};

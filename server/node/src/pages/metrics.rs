@@ -12,7 +12,7 @@ use berth_wire::prometheus::{CONTENT_TYPE, Page, seconds};
 use http::header;
 use std::sync::Arc;
 
-/// Accepts any HTTP method, as etcd does.
+/// Serves `/metrics`. Accepts any HTTP method, as etcd does.
 pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
     // If the task fails, the process metrics default to zero.
     let process = tokio::task::spawn_blocking(ProcessStats::read)
@@ -80,7 +80,7 @@ fn write_server_metrics(app: &App, page: &mut Page) {
         "etcd_cluster_version",
         cluster,
         "cluster_version",
-        // etcd omits the patch version here.
+        // etcd reports the cluster version in this metric without the patch number.
         COMPATIBLE_ETCD_CLUSTER_VERSION.trim_end_matches(".0"),
     );
     info("etcd_server_id", "The member's id.", "server_id", &app.member_id);

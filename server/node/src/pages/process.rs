@@ -47,7 +47,8 @@ fn cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Newer kernels report the count as the size of `/proc/self/fd`; otherwise count its entries.
+/// The number of open file descriptors. Newer kernels report it as the size of `/proc/self/fd`; on older
+/// ones, count that directory's entries.
 fn open_descriptors() -> u64 {
     match fs::metadata(Path::new(FD_DIR)) {
         Ok(directory) if directory.len() > 0 => directory.len(),

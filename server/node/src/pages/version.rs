@@ -1,4 +1,4 @@
-//! `/version`.
+//! The `/version` endpoint.
 
 use crate::api::error::{RouteError, require_method};
 use crate::version::version_json;

@@ -1,6 +1,6 @@
-//! Detects that a live cluster with a different ID claims this member, as when it was restored from a backup
-//! while its peers kept running. Its data is then stale and new writes would be lost, so it serves no clients
-//! until repaired.
+//! Detects that a running cluster with a different ID still lists this member as its own (claims it), as when
+//! the member was restored from a backup while its peers kept running. Its data is then stale and new writes
+//! would be lost, so it serves no clients until repaired.
 
 use crate::config::InitialCluster;
 use crate::disk::ClaimMarker;
@@ -13,24 +13,25 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// A claim expires after this long without a connection attempt. A claiming peer retries at least once a second.
+/// Another cluster is considered to list this member for this long after one of its peers last tried to
+/// connect. Such peers retry at least once a second.
 const CLAIM_EXPIRY_MS: Millis = 10_000;
 
 /// How long a member with no known peers probes the configured ones before serving clients. Live peers
 /// respond in milliseconds; slower ones are detected when they connect.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether another cluster claims this member.
+/// Tracks whether another cluster still lists this member as its own, which means that the local data is stale.
 #[derive(Debug)]
 pub(crate) struct ForeignClusterClaim {
-    /// Monotonic time of the last claim by another cluster.
+    /// Monotonic time at which another cluster was last seen to list this member as its own.
     last: Mutex<Option<Millis>>,
-    /// Client requests are rejected. Persists across restarts.
+    /// Whether client requests are rejected because the local data is stale. Persists across restarts.
     blocks_clients: AtomicBool,
     marker: ClaimMarker,
 }
 
-/// The peer from another cluster that claims this member.
+/// A peer whose cluster has a different ID but lists this member as its own.
 struct Claimant {
     cluster: u64,
     name: String,
@@ -118,8 +119,8 @@ impl Cluster {
         )
     }
 
-    /// Clears the claim once our own cluster has several members and a leader. Blocks if the marker file must
-    /// be removed.
+    /// Resumes serving clients once this member's own cluster has several members and a leader, even if
+    /// another cluster listed it. Blocks if the marker file must be removed.
     pub(super) fn clear_claim(&self) {
         if self.is_multi_member() && self.claim.blocks_clients.swap(false, Ordering::Relaxed) {
             tracing::info!("serving clients again: this member's own cluster has a quorum");
@@ -130,8 +131,8 @@ impl Cluster {
         }
     }
 
-    /// Asks the configured peers whether they claim this member, if it has data but no known peers, as after
-    /// a restore. Otherwise clients could read stale values before the peers connect.
+    /// Asks the configured peers whether their cluster still lists this member, if it has data but no known
+    /// peers, as after a restore. Otherwise clients could read stale values before the peers connect.
     pub(crate) async fn probe_for_claims(self: &Arc<Cluster>, initial: Option<&InitialCluster>) {
         let Some(initial) = initial.filter(|_| self.known_peers.is_empty()) else {
             return;
@@ -164,7 +165,8 @@ impl Cluster {
         }
     }
 
-    /// The claimant, if `info` describes a cluster that has a leader and lists this member's peer URL.
+    /// Returns the other cluster's details if `info` describes a cluster that has a leader and lists this
+    /// member's peer URL.
     fn find_claiming_cluster(&self, info: ClusterInfo) -> Option<Claimant> {
         let is_own = |urls: &[String]| urls.iter().any(|url| self.local_member.peer_urls.contains(url));
         let (own, others): (Vec<_>, Vec<_>) = info.members.into_iter().partition(|member| is_own(&member.peer_urls));

@@ -42,8 +42,8 @@ pub(crate) struct MemberInfo {
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) client_urls: Vec<String>,
-    /// The peer URLs from the member's latest handshake with the responder. Without a leader, the membership
-    /// cannot be updated to match.
+    /// The peer URLs that the member reported in its latest handshake with the responding member. They can be
+    /// newer than `peer_urls`, which cannot be updated without a leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) heard_urls: Vec<String>,
 }

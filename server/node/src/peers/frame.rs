@@ -13,16 +13,16 @@ pub(crate) const VERSIONS: (u16, u16) = (1, 4);
 /// Protocol identifier in the hello frame, to reject unrelated traffic.
 const PROTOCOL: &str = "berth-peer";
 
-/// Fits a hello or its response with the longest allowed name and URLs.
+/// Size limit for a handshake frame, large enough for the longest allowed member name and URLs.
 const MAX_HELLO_BYTES: usize = 32 << 10;
 
-/// Fits a maximum-size member list with the longest allowed names and URLs.
+/// Size limit for a member list frame, large enough for the most members with the longest allowed names and URLs.
 const MAX_MEMBERSHIP_BYTES: usize = 1 << 20;
 
 /// Size limit for rejection and failure messages.
 const MAX_TEXT_BYTES: usize = 1 << 10;
 
-/// Length, checksum, kind.
+/// Size of a frame header: length (4 bytes), checksum (4) and kind (1).
 pub(crate) const HEADER_BYTES: usize = 9;
 
 /// The payload buffer grows in steps of this size as bytes arrive.

@@ -15,7 +15,8 @@ pub(crate) struct Inbox {
     wake: SyncSender<Request>,
 }
 
-/// An input, with the permit it holds from its connection's quota.
+/// A replica input from a peer, with the permit that counts it against that peer connection's inbox quota
+/// until it is processed.
 #[derive(Debug)]
 pub(crate) struct QueuedInput {
     pub(crate) input: Input,

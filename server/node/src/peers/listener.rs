@@ -31,13 +31,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for writing a response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Inbox quota per peer stream, in units of [`QUOTA_UNIT_BYTES`]. Reading pauses while it is exhausted.
+/// How much unprocessed data one peer stream may have in the event loop's inbox, in units of
+/// [`QUOTA_UNIT_BYTES`]. Reading from the socket pauses at this limit.
 const INBOX_QUOTA_UNITS: usize = 16 << 10;
 /// Bytes per inbox quota permit.
 const QUOTA_UNIT_BYTES: usize = 1 << 10;
 /// Backoff after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum inbox quotas retained across reconnects. The table is cleared on overflow.
+/// Maximum entries in the table of per-peer receive quotas, which persist across reconnects. The table is
+/// cleared on overflow.
 const MAX_QUOTAS: usize = 64;
 /// Maximum peers whose last rejection is remembered to deduplicate logs. The table is cleared on overflow.
 const MAX_REJECTIONS: usize = 256;
@@ -66,7 +68,8 @@ struct PeerServer {
     cluster: Arc<Cluster>,
     tls: Option<Arc<Tls>>,
     connections: Arc<Semaphore>,
-    /// Set only in a cluster of container hosts.
+    /// Detects removed hosts and revoked credentials, to close their connections. Set only in a cluster of
+    /// container hosts.
     access: Option<HostAccess>,
     /// Allows one incoming snapshot at a time, since there is only one leader.
     snapshots: Semaphore,
@@ -106,7 +109,8 @@ pub(crate) fn serve(
     PeerServerHandle { stop, alive }
 }
 
-/// `alive_guard` is dropped after the listener, so the address is free by the time shutdown completes.
+/// The accept loop for peer connections. `alive_guard` is dropped after the listener, so the address is free
+/// by the time shutdown completes.
 async fn accept(
     alive_guard: mpsc::Sender<()>,
     listener: TcpListener,
@@ -242,7 +246,8 @@ async fn serve_connection(socket: TcpStream, port: &PeerServer, probation: Pendi
 async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -> Result<(), InboundError> {
     let (from, stream) = (hello.from, hello.stream);
     let cluster = Arc::clone(&port.cluster);
-    // First contact writes to disk. A cancelled task means that the process is shutting down.
+    // Use the blocking pool, because a peer's first handshake writes its data directory ID to disk. The task
+    // is only cancelled when the process is shutting down.
     let validated = tokio::task::spawn_blocking(move || cluster.validate_hello(hello)).await;
     let mut payload = Vec::new();
     match validated.unwrap_or(Err(RejectReason::Busy)) {
@@ -315,7 +320,7 @@ async fn receive(socket: PeerStream, port: &PeerServer, from: u64, quota: &Arc<S
     let mut pong = Vec::new();
     loop {
         let kind = read_frame(&mut socket, &mut payload, IDLE_TIMEOUT).await?;
-        // A member that is being added may have no link yet.
+        // A member that is still being added may not have a `Link` (connection status and statistics) yet.
         if let Some(link) = cluster.links().get(&from) {
             link.record_received(payload.len() + frame::HEADER_BYTES);
         }

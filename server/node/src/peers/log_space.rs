@@ -16,7 +16,7 @@ pub(crate) enum LogSpace {
     ReserveOnly = 1,
     /// No space for any write.
     Full = 2,
-    /// The member has not reported yet.
+    /// The member has not reported its WAL space yet.
     Unknown = 3,
 }
 

@@ -217,7 +217,8 @@ async fn handshake(
     let cluster = Arc::clone(cluster);
     let registered =
         tokio::task::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.version, accept.about));
-    // First contact writes to disk. A cancelled task means that the process is shutting down.
+    // A peer's first handshake writes its data directory ID to disk, on the blocking pool. That task is only
+    // cancelled when the process is shutting down.
     registered
         .await
         .unwrap_or(Err(RejectReason::Busy))

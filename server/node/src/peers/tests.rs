@@ -102,7 +102,8 @@ fn only_foreign_cluster_with_leader_can_claim_member() {
         Err(RejectReason::Cluster)
     );
     assert!(cluster.is_claimed() && !cluster.serves_clients());
-    // Once the member's own cluster has a leader, a foreign caller just has the wrong URL.
+    // Once the member's own cluster has a leader, a handshake from another cluster is treated as a
+    // misconfigured URL, and clients are still served.
     cluster.on_leader_change(true);
     assert!(cluster.serves_clients());
     validate(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
@@ -280,7 +281,7 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
     assert_eq!(link.queued_bytes.load(Ordering::Relaxed), 0);
     drop(outbox);
     let result = runtime.block_on(task).expect("the sender task finished");
-    // The reader may have disconnected first.
+    // The test's reading side may disconnect first, so a frame error is also acceptable.
     assert!(matches!(result, Ok(()) | Err(LinkError::Frame(_))), "{result:?}");
 }
 

@@ -1,4 +1,4 @@
-//! HTTP request forwarding in the gateway.
+//! HTTP request forwarding in the proxy.
 
 use crate::api::body::{self, FormError, MAX_FORM_BYTES};
 use crate::budget::{Account, Budget, MemoryShares, memory_limit};
@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// A request that waits longer for its response, such as a lock request, stops blocking other clients' uploads.
 const UPLOAD_POOL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Path of the gateway's status endpoint.
+/// Path of the proxy's status endpoint.
 const STATUS_PATH: &str = "/v2/config/local/proxy";
 
 /// Hop-by-hop headers (RFC 9110, 7.6.1, plus those that etcd's proxy drops).
@@ -53,7 +53,7 @@ fn body_error_response(error: &FormError) -> Response<Body> {
     }
 }
 
-/// State shared by all gateway connections.
+/// State shared by all of the proxy's client connections.
 #[derive(Debug)]
 pub(super) struct Gateway {
     members: Arc<Members>,
@@ -71,8 +71,7 @@ impl Gateway {
         }
     }
 
-    /// Tunnels a gRPC connection to a member. A read-only gateway closes it instead, because it cannot filter
-    /// out writes.
+    /// Tunnels a gRPC connection to a member. A read-only proxy closes it instead, because it cannot filter out writes.
     pub(super) async fn tunnel(&self, client: impl AsyncRead + AsyncWrite + Unpin) {
         if !self.read_only {
             super::tunnel::relay(client, &self.members).await;

@@ -1,4 +1,4 @@
-//! The gateway's upstream members: endpoint selection, failure tracking and discovery.
+//! The proxy's upstream members: endpoint selection, failure tracking and discovery.
 
 use crate::api::X_ETCD_CLUSTER_ID;
 use crate::bootstrap::{self};
@@ -29,7 +29,8 @@ const MAX_LIST_BYTES: usize = 256 << 10;
 const MAX_MEMBERS: usize = 64;
 /// Refresh interval until the member list has been fetched once.
 const STARTUP_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum extra fast refreshes while a listed member has no client URLs. It may have just started, or may never start.
+/// How many times the member list is refetched at the short startup interval while a member has no client
+/// URLs yet. That member may be about to publish them, or may never start.
 const MAX_STARTUP_REFRESHES: u32 = 60;
 
 /// The peer URLs persisted across restarts, as in etcd's proxy.
@@ -47,7 +48,7 @@ struct Endpoint {
     retry_at: Option<Instant>,
 }
 
-/// The gateway's view of the cluster members.
+/// The cluster members that the proxy forwards to, with their health.
 #[derive(Debug)]
 pub(super) struct Members {
     endpoints: Mutex<Vec<Endpoint>>,
@@ -56,7 +57,8 @@ pub(super) struct Members {
     /// Peer URLs, used for discovery when no client endpoint responds.
     peer_urls: Mutex<Vec<String>>,
     pub(super) upstream: Arc<Upstream>,
-    /// The URLs of unhealthy members, while another one is healthy.
+    /// The URLs of members taken out of rotation for failing health checks. Members are only ejected while
+    /// another one is healthy.
     pub(super) ejected: watch::Sender<BTreeSet<String>>,
     /// HTTP client for the peer URLs of etcd members, which serve the member list there.
     peers: Arc<Upstream>,
@@ -195,7 +197,8 @@ impl Members {
         matches
     }
 
-    /// Checks a member's cluster ID up front, for tunnels whose responses the gateway cannot inspect.
+    /// Checks that a member has the expected cluster ID before tunneling gRPC to it, since the proxy cannot
+    /// inspect tunneled responses.
     pub(super) async fn serves_cluster(&self, url: &str) -> bool {
         let Some((headers, _)) = fetch_members(&self.upstream, url, "/v2/members").await else {
             self.mark_failed(url);
@@ -373,7 +376,7 @@ fn is_valid_endpoint(url: &str) -> bool {
     })
 }
 
-/// Shuffles the endpoints so that gateways spread their load across members.
+/// Shuffles the endpoints so that multiple proxies spread their load across members.
 fn shuffle(endpoints: &mut [Endpoint]) {
     for last in (1..endpoints.len()).rev() {
         // If the RNG fails, a fixed order is used.

@@ -1,4 +1,4 @@
-//! gRPC through the gateway: the whole connection is tunneled to one member. If that member fails, the client
+//! gRPC through the proxy: the whole connection is tunneled to one member. If that member fails, the client
 //! reconnects and gets another.
 
 use super::members::Members;

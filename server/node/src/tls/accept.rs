@@ -126,7 +126,7 @@ impl Tls {
     async fn configs(self: &Arc<Self>) -> Arc<Configs> {
         if self.configs.is_check_due() {
             let tls = Arc::clone(self);
-            // A cancelled task means that the process is shutting down.
+            // Ignore a join error: the reload task is only cancelled when the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         self.configs.get()

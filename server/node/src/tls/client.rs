@@ -1,4 +1,4 @@
-//! Client-side TLS, for the gateway's upstream members and for discovery services.
+//! Client-side TLS, for the proxy's upstream members and for discovery services.
 
 use crate::tls::accept::{HANDSHAKE_TIMEOUT, HandshakeError};
 use crate::tls::{TlsError, material};
@@ -81,7 +81,7 @@ impl ClientTls {
             ServerName::try_from(plain.to_owned()).map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
         if self.config.is_check_due() {
             let tls = Arc::clone(self);
-            // A cancelled task means that the process is shutting down.
+            // Ignore a join error: the reload task is only cancelled when the process is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         let config = self.config.get().as_ref().clone().ok_or(HandshakeError::NoSystemCas)?;

@@ -54,7 +54,7 @@ pub enum TlsError {
     /// An unknown cipher suite.
     #[error("{flag}: {name:?} is not a known cipher suite; use IANA names")]
     UnknownSuite {
-        /// The flag.
+        /// The flag that lists the cipher suites.
         flag: &'static str,
         /// The cipher suite name.
         name: String,
@@ -62,7 +62,7 @@ pub enum TlsError {
     /// The cipher suite list is too long.
     #[error("{flag}: more than {limit} names")]
     TooManySuites {
-        /// The flag.
+        /// The flag that lists the cipher suites.
         flag: &'static str,
         /// The maximum number of names.
         limit: usize,
@@ -70,7 +70,7 @@ pub enum TlsError {
     /// None of the listed cipher suites is usable.
     #[error("{flag}: none of them is supported with the enabled TLS versions")]
     NoSuite {
-        /// The flag.
+        /// The flag that lists the cipher suites.
         flag: &'static str,
     },
     /// No enabled cipher suite is compatible with the certificate's key.
@@ -84,9 +84,9 @@ pub enum TlsError {
     /// An unsupported TLS version.
     #[error("{flag} {version:?}: it can be TLS1.2 or TLS1.3")]
     Version {
-        /// The flag.
+        /// The flag that specified the TLS version.
         flag: &'static str,
-        /// The version.
+        /// The unsupported TLS version.
         version: String,
     },
     /// The minimum TLS version is above the maximum.

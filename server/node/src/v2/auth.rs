@@ -1,4 +1,4 @@
-//! v2 authorization, against the last published users and roles.
+//! v2 authorization, against the users and roles in the latest applied state.
 //!
 //! As in etcd, keys, users, roles and membership changes are protected; machines, statistics, version, health
 //! and metrics are public. The lock and leader modules use the permissions of the keys that hold their
@@ -41,7 +41,8 @@ pub(crate) async fn authorize(
     check_permission(published.view.auth(), principal, path, request)
 }
 
-/// Authenticates before a large body is read, so that the upload gets the right memory allowance.
+/// Authenticates before a large body is read, so that the upload counts against the user's memory quota
+/// rather than the one shared by unauthenticated clients.
 pub(crate) async fn authenticate_before_upload(app: &App, credentials: RequestCredentials<'_>) {
     if !is_host(app, credentials) {
         // Invalid credentials are rejected after the body is read.

@@ -56,7 +56,7 @@ pub(crate) struct Success {
     pub(crate) index: u64,
     /// The Raft index and term.
     pub(crate) raft: (u64, u64),
-    /// [`Body::Full`] or [`Body::Watch`].
+    /// The response body: [`Body::Watch`] for a watch, otherwise [`Body::Full`].
     pub(crate) body: Body,
 }
 
@@ -164,8 +164,8 @@ async fn get(
     Ok(read?)
 }
 
-/// Reads a node. If the response must wait for memory, no state is pinned meanwhile, and the node is read
-/// again afterwards.
+/// Reads a v2 key or directory. If the response has to wait for memory, the store snapshot is released during
+/// the wait and the key is read again afterwards.
 async fn read(
     app: &App,
     account: &Arc<Account>,
@@ -193,7 +193,7 @@ async fn read(
             Err(error) => return Ok(Err(error)),
             Ok(RenderOutcome::Done(success)) => return Ok(Ok(success)),
             Ok(RenderOutcome::TooLarge) => return Err(KeysError::ResponseTooLarge),
-            // Add headroom, since the node may grow during the wait.
+            // Reserve 1/8 extra, since the key or directory may grow while this request waits for memory.
             Ok(RenderOutcome::NeedsMemory(bytes)) => bytes + bytes / 8,
         };
         memory = ResponseMemory {

@@ -1,4 +1,4 @@
-//! `/v2/stats`.
+//! The `/v2/stats` endpoints: `self`, `leader` and `store`.
 
 use crate::api::error::{RouteError, require_method};
 use crate::api::{App, role_name};

@@ -21,7 +21,7 @@ const MAX_CONDITIONS_AND_WRITES: usize = 100;
 
 pub(crate) const PATH: &[u8] = b"/berth/transaction";
 
-/// Handles a request to [`PATH`].
+/// Handles a request to `/berth/transaction`.
 pub(crate) async fn respond(app: &App, state: &Arc<ConnectionState>, request: Request<Incoming>) -> ApiResponse {
     let acceptable = require_method(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
     if let Err(error) = acceptable {
@@ -63,7 +63,8 @@ async fn try_respond(
     let index = applied.events.last().map_or(reply.index, |event| event.index);
     let mut events = applied.events;
     if keys_render::events_len(&events) > app.handle.shared.budget.shares.max_response {
-        // The writes are already applied, so omit the values instead of failing.
+        // The response would exceed the size limit. The writes are already applied, so omit the values
+        // instead of failing.
         for event in events.iter_mut().map(Arc::make_mut) {
             event
                 .prev

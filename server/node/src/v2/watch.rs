@@ -21,7 +21,8 @@ pub(crate) async fn open(
     guard: Option<Box<WatchGuard>>,
 ) -> Result<Success, KeysError> {
     Metrics::add(&app.handle.shared.metrics.watch_requests, 1);
-    // The replica and the guard each hold a copy of the key.
+    // Count the key twice towards the connection's memory: the replica and the watch's permission check each
+    // hold a copy.
     let key = state.account.track_memory(2 * request.key.as_bytes().len());
     match app.handle.watch(request).await? {
         WatchResponse::Open {

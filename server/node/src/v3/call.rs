@@ -60,7 +60,7 @@ pub(super) enum ReadConsistency {
 /// The result of an applied write.
 pub(super) struct WriteResult {
     pub(super) header: ResponseHeader,
-    /// Set for transactions.
+    /// The transaction's result; `None` for other kinds of writes.
     pub(super) outcome: Option<TxnOutcome>,
 }
 
@@ -108,12 +108,13 @@ impl Call {
         &self.charge.account
     }
 
-    /// The memory charge of the request body.
+    /// The memory reservation for the request body.
     pub(super) fn upload(&self) -> MutexGuard<'_, Option<Upload>> {
         self.upload.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves memory for a response. The wait depends on this client, so the shared request pools are released first.
+    /// Reserves memory for a response. If that requires waiting, the request's memory is first returned to
+    /// the shared pools, so that a slow client cannot block other clients' uploads.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         if let Some(reservation) = self.account().try_reserve(bytes) {
             return reservation;
@@ -126,7 +127,8 @@ impl Call {
         self.upload().iter_mut().for_each(Upload::move_to_account);
     }
 
-    /// Authenticates before a large request is read, so that it gets the right memory allowance.
+    /// Authenticates before a large request is read, so that it counts against the user's memory quota rather
+    /// than the one shared by unauthenticated clients.
     pub(super) async fn authenticate_before_upload(&self) {
         if self.account().class() == ConnectionClass::Unauthenticated {
             // The handler rejects invalid credentials later.
@@ -134,7 +136,8 @@ impl Call {
         }
     }
 
-    /// Accounts for pinning the current state while waiting for a permit or for the client.
+    /// Records in the memory budget that this call keeps the current store version alive, as it does while
+    /// waiting for a permit or for the client.
     pub(super) fn pin_state(&self) -> StatePin {
         self.account().pin(self.shared().published.load().view.bytes())
     }
@@ -190,8 +193,9 @@ impl Call {
     pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.check_serves_clients()?;
-        // Do not fail during an election: a dead leader's watchers reconnect just then, and Go's client
-        // cancels a watch on "no leader", which makes Kubernetes relist everything.
+        // Fail only after a long time without a leader, not during an election. Watchers of a dead leader
+        // reconnect exactly then, and etcd's Go client cancels a watch on "no leader", which makes Kubernetes
+        // relist everything.
         if self.needs_leader() {
             self.check_has_leader()?;
         }

@@ -12,7 +12,8 @@ use std::time::Duration;
 const DEFAULT_RETENTION_MS: u64 = 3_600_000;
 const SHORT_RETENTION_MS: u64 = 300_000;
 
-/// Minimum and maximum check interval, which is otherwise a tenth of the retention.
+/// Lower and upper limit for the interval between compaction checks. Within these limits, the interval is a
+/// tenth of the retention period.
 const CHECK_INTERVAL_RANGE_MS: (u64, u64) = (100, 10_000);
 
 /// Number of revision samples per retention period.

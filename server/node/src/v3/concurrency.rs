@@ -164,7 +164,8 @@ impl Observer {
             };
             self.unsent.push_back(response);
         }
-        // The observer retains the candidates' versions even after compaction, so charge for them.
+        // The observer keeps the election candidates' key-values in memory even after compaction, so count
+        // them towards the connection's memory usage.
         let candidates =
             usize::try_from(self.candidates.values().map(Version::bytes).sum::<u64>()).unwrap_or(usize::MAX);
         self.charge.set(candidates + NAME_COPIES * self.queue.key.len());
@@ -238,7 +239,8 @@ async fn acquire(
             });
             let mut changes = InternalWatches::open(call.shared(), deletes, &keyspace);
             drop(keyspace);
-            // Recheck on a compaction error too.
+            // Wait for a change, then check the lock's queue again. A compaction error from the watch is
+            // treated like a change.
             drop(changes.next().await);
         }
     };
@@ -309,7 +311,8 @@ async fn read(call: &Call, queue: &WatchSpec, consistency: ReadConsistency) -> R
         permissions.check(Span::new(&queue.key, &queue.end), Access::Read)
     };
     if !call.shared().published.load().view.v3().has_few_keys(queue.span()) {
-        // The caller will scan many keys, so queue for a permit first to let other clients run in between.
+        // The caller is about to scan many keys. Run an empty job through the queue for expensive reads
+        // first, so that other clients get to run between such scans.
         call.run_blocking(|| ()).await?;
     }
     Ok(Arc::clone(call.read(consistency, may_read).await?.1.view.v3()))
@@ -343,7 +346,7 @@ fn delete(key: Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Internal watches, closed on drop.
+/// Watches that the server opens for its own lock and election handling, closed on drop.
 struct InternalWatches {
     shared: Arc<Shared>,
     notifier: Arc<WatchNotifier>,

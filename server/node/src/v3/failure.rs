@@ -94,7 +94,8 @@ impl From<ReplyError> for RpcFailure {
     }
 }
 
-/// Password verification is shared with v2. It fails on overload or a wrong password.
+/// Converts an error from the password check, which is shared with v2. Overload and shutdown keep their
+/// meaning; any other error becomes "authentication failed".
 impl From<KeysError> for RpcFailure {
     fn from(failure: KeysError) -> RpcFailure {
         if let KeysError::Rejected(error) = failure {

@@ -29,7 +29,7 @@ pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
     prefixes.into_iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 
-/// Handles a request for a [`method_path`].
+/// Handles a JSON gateway request. `path` is the part after `/v3/`, as returned by [`method_path`].
 pub(crate) async fn respond(
     app: &Arc<App>,
     state: &Arc<ConnectionState>,

@@ -36,12 +36,14 @@ impl Service for GrpcService {
 
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
         let Some(mut running) = InFlightCall::by_name(path, &self.app.handle.shared, &self.account) else {
-            // Truncate the path: with HPACK, a client can repeat a long path with a single byte.
+            // Truncate the path in the error message. With HPACK a client can resend a long path in a single
+            // byte, so echoing it in full would amplify memory use.
             let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
             return Box::pin(std::future::ready(Err(status)));
         };
         if self.account.is_closed() {
-            // One socket read can deliver thousands of calls, all of which are polled before the connection closes.
+            // The connection is being closed to reclaim memory, so do no work. One socket read can deliver
+            // thousands of calls, and all are polled before the close takes effect.
             return Box::pin(std::future::pending());
         }
         let call = Call::new(
@@ -78,7 +80,8 @@ impl Stream for GrpcResponse {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let GrpcResponse(reply, running) = self.get_mut();
         let chunks = match reply {
-            // Empty means already sent, since an encoded message always has a length prefix.
+            // An empty buffer means that the response was already sent, since an encoded message always has a
+            // length prefix.
             Reply::Complete(bytes) => {
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes))));
             }

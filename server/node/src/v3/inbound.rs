@@ -38,7 +38,7 @@ pub(super) enum Inbound {
 }
 
 impl Inbound {
-    /// Reads the single request of a unary call, with its memory charge.
+    /// Reads the single request of a unary call, and returns it with its memory reservation.
     pub(super) async fn read_unary<M: ApiMessage>(self, call: &Call) -> Result<(M, Upload), RpcFailure> {
         let limit = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
         match self {
@@ -55,11 +55,13 @@ impl Inbound {
         }
     }
 
-    /// Reads a stream's next request; `None` at end of stream. Cancel safe. `buffer` is charged for the buffered bytes.
+    /// Reads a stream's next request; `None` at end of stream. Cancel safe. `buffer` tracks the buffered
+    /// bytes in the connection's memory usage.
     pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut MemoryGuard) -> Result<Option<M>, RpcFailure> {
         let (incoming, read) = match self {
             Inbound::Grpc(messages) => {
-                // Even one unread byte keeps the whole buffer allocated.
+                // Stop counting the buffer's memory only once it is fully drained: even one unread byte keeps
+                // all of it allocated.
                 if messages.is_drained() {
                     buffer.set(0);
                 }

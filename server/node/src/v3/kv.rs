@@ -15,17 +15,19 @@ use berth_mvcc::{Cost, Keyspace, OpResult, TxnOutcome, Version, check_txn};
 use berth_store::{Caller, CallerPermissions, LIMITS_LEVEL, RANGE_BYTES, V3Write};
 use std::sync::Arc;
 
-/// Limit on a transaction's [`Cost`]: this many steps or twice the key count, whichever is larger. Applying
-/// it blocks other writes.
+/// Limit on the work a transaction may do, since applying it blocks other writes. Measured in [`Cost`] steps;
+/// raised to twice the number of keys in the store if that is larger.
 const MAX_TXN_STEPS: u64 = 1_000_000;
 
-/// Costlier transactions run one at a time and are checked on the blocking pool.
+/// Transactions whose estimated work exceeds this many steps run one at a time, and their cost is checked on
+/// the blocking pool.
 const MAX_CHEAP_TXN_STEPS: u64 = 256;
 
-/// Ranges are read outside the event loop, so their step limit is higher by this factor.
+/// A transaction's range reads may do this many times more work than its writes, because they run outside the
+/// event loop.
 const RANGE_STEP_LIMIT_FACTOR: u64 = 16;
 
-/// Larger responses are encoded on the blocking pool.
+/// Responses larger than this are encoded on the blocking pool.
 const MAX_INLINE_RESPONSE_BYTES: usize = 4 << 20;
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFailure> {
@@ -146,8 +148,8 @@ fn max_steps(keyspace: &Keyspace) -> u64 {
     MAX_TXN_STEPS.max(2 * keyspace.key_count() as u64)
 }
 
-/// Checks the cost against the published state. The state may change before apply, so the limits are included
-/// in the log entry if all members support that.
+/// Proposes a write transaction after checking its cost against the current state. The state may change
+/// before it is applied, so the cost limits are also put in the log entry, if all members support that.
 async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Result<WriteResult, RpcFailure> {
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
@@ -163,7 +165,8 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             .write(caller.clone(), limited(txn.clone(), 4 * MAX_CHEAP_TXN_STEPS))
             .await
         {
-            // The state grew meanwhile and nothing was applied, so retry as a costly transaction.
+            // The keyspace grew after the cost check, so the transaction exceeded its limit and was not
+            // applied. Retry it on the path for expensive transactions.
             Err(failure) if failure == Error::TooMuchWork.into() => {}
             written => return written,
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// Maximum concurrent renewals per keep-alive stream. Further requests stay unread in the connection.
 const MAX_CONCURRENT_RENEWALS: usize = 256;
 
-/// Memory charged per in-flight renewal.
+/// Memory counted for each lease renewal in flight.
 const RENEWAL_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
@@ -105,7 +105,7 @@ pub(super) async fn time_to_live(
     let (_, published) = call.authorize(may_read).await?;
     let lease = published.view.v3().lease(id);
     let keys = lease.filter(|_| with_keys).into_iter().flat_map(Lease::keys);
-    // Round down: right after a renewal this is the TTL minus one, as in etcd.
+    // Round the lease's remaining time down: right after a renewal it is reported as the TTL minus one, as in etcd.
     let left = |lease: &Lease| (left_ms / 1_000).cast_signed().min(lease.ttl - 1);
     Ok(LeaseTimeToLiveResponse {
         header: call.header(),

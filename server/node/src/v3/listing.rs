@@ -71,7 +71,7 @@ struct Listing {
     first: RangeResponse,
     rest: RangeResult,
     encoding: Encoding,
-    /// The encoded size of `rest` (gRPC only).
+    /// The encoded size of the key-values after the first chunk, needed for the gRPC length prefix.
     rest_bytes: usize,
 }
 
@@ -134,7 +134,8 @@ impl Listing {
         };
         text += &kvs_json(&part.kvs);
         if self.rest.is_drained() {
-            // The comma is safe because `count` always follows `kvs`.
+            // Close the `kvs` array and append the remaining JSON fields. The comma is always valid because
+            // `count` always follows.
             text = text + "]," + &json::to_string(&self.first)[1..];
         }
         text.into()

@@ -73,7 +73,7 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
     })
 }
 
-/// A no-op: compaction already frees all reclaimable space.
+/// `Defragment` is a no-op: compaction already frees all reclaimable space.
 pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     call.authorize(require_root).await?;
     Ok(Done { header: call.header() })

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The `KV` service, whose calls never wait on another call.
 pub(super) const KV: &str = "etcdserverpb.KV";
 
-/// Base memory charge per open call, which covers a small response.
+/// Fixed memory overhead counted for each open RPC. It also covers a small response.
 const CALL_OVERHEAD_BYTES: usize = 5 << 10;
 
 struct Method {
@@ -135,7 +135,8 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
     let (encoding, charge) = (call.encoding, call.account().track_memory(0));
     let limit = call.shared().budget.shares.max_response / 2;
     let (request, mut upload) = inbound.read_unary(&call).await?;
-    // The handler may wait indefinitely for a lock, so release the shared pools.
+    // The handler may block indefinitely, as `Lock` does, so return the request's memory to the shared pools
+    // and count it against the connection instead.
     upload.move_to_account();
     let response = handler(call, request).await?;
     if encoding.estimate_encoded_len(response.encoded_len()) > limit {
@@ -145,7 +146,8 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
         ));
     }
 
-    // Do not wait for memory: the message shares nothing with the store, so it would use just as much while waiting.
+    // Count the response's memory without waiting for the pool. The response is already allocated and shares
+    // nothing with the store, so waiting would save no memory.
     Ok(Reply::Complete(
         Reservation::Charged(charge).attach(encoding.encode_unary(&response)),
     ))

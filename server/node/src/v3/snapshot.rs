@@ -32,7 +32,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
         )
     };
     let permit = Arc::clone(&call.app.backups).try_acquire_owned().map_err(busy)?;
-    // Operators need a snapshot most when there is no quorum.
+    // Ignore a failed quorum read and use the local state: operators need a snapshot most when there is no quorum.
     drop(call.catch_up().await);
     let (_, published) = call.authorize(require_root).await?;
     let revision = published.view.v3().revision();

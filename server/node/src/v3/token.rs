@@ -19,8 +19,9 @@ fn new_secret() -> Option<V3Write> {
     )))
 }
 
-/// The leader creates the token secret without waiting for a login. Otherwise, after a restart it might not
-/// know all members' versions and would accept tokens signed with the hash alone.
+/// On the leader, creates the token signing secret as soon as possible rather than at the first login.
+/// Without the secret, a restarted member that does not know all members' versions yet would accept legacy
+/// tokens, signed with the password hash alone.
 pub(super) async fn create_secret_if_due(handle: &Handle) {
     let is_due = {
         let Published {
@@ -30,7 +31,7 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
         is_needed && status.leader == status.id && handle.cluster.member_lacking_level(LIMITS_LEVEL, *level).is_none()
     };
     if is_due && let Some(write) = new_secret() {
-        // On failure, the next check retries.
+        // Ignore a failed proposal: the next periodic check tries to create the secret again.
         drop(
             handle
                 .propose(Kind::V3(V3Command {
@@ -44,12 +45,14 @@ pub(super) async fn create_secret_if_due(handle: &Handle) {
 
 pub(super) struct Signer {
     cluster: u64,
-    /// `None` while some member may run an older version, which signs with the password hash alone.
+    /// The cluster's token signing secret. `None` while some member may run an older version, which signs
+    /// with the password hash alone.
     secret: Option<TokenKey>,
 }
 
 impl Signer {
-    /// `None` if no token can be valid: all members support the secret, but it has not been created yet.
+    /// The token signer for this state. `None` if all members support the signing secret but it has not been
+    /// created yet; no token is valid then.
     pub(super) fn from_view(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
         (secret.is_some() || !call.cluster_supports(LIMITS_LEVEL)).then_some(Signer { cluster, secret })

@@ -51,7 +51,8 @@ pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     apply_user_change(&call, UserChange::Disable).await
 }
 
-/// Needs no credentials, as in v2, because clients use it to find out whether to log in.
+/// Reports whether auth is enabled. Needs no credentials, as in v2, because clients use it to find out
+/// whether to log in.
 pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, RpcFailure> {
     call.catch_up().await?;
     let published = call.app.handle.published();
@@ -116,7 +117,7 @@ pub(super) async fn revoke_permission(
     apply_user_change(&call, UserChange::RevokePermission(request.role, range)).await
 }
 
-/// A user may read its own roles.
+/// Returns a user's roles. Users other than root may read only their own.
 pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesResponse, RpcFailure> {
     let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     let users = published.view.auth();
@@ -134,7 +135,7 @@ pub(super) async fn get_user(call: Call, Name { name }: Name) -> Result<RolesRes
     })
 }
 
-/// A user may read the permissions of its own roles.
+/// Returns a role's permissions. Users other than root may read only the roles they have.
 pub(super) async fn get_role(call: Call, RoleName { role }: RoleName) -> Result<AuthRoleGetResponse, RpcFailure> {
     let (caller, published) = call.read(ReadConsistency::Linearizable, allow_any_user).await?;
     let users = published.view.auth();
@@ -174,7 +175,7 @@ async fn apply_user_change(call: &Call, change: UserChange) -> Result<Done, RpcF
     call.admin_write(V3Write::Users(change)).await
 }
 
-/// Password hashing is deliberately slow, so check for root first.
+/// Hashes a new password. Checks first that the caller is root, because hashing is deliberately slow.
 async fn hash_password(call: &Call, password: String) -> Result<String, RpcFailure> {
     call.authorize(require_root).await?;
     if password.len() > MAX_PASSWORD_BYTES {

@@ -26,11 +26,12 @@ const NO_WATCH: i64 = -1;
 /// Maximum watches per member.
 const MAX_WATCHES: usize = 1_000_000;
 
-/// Maximum distinct non-prefix ranges, since the event loop compares every change against each one.
+/// Maximum distinct watched key ranges that are neither a single key nor a prefix, since the event loop
+/// compares every change against each one.
 const MAX_RANGES: usize = 4_096;
 
-/// Memory charged per watch, excluding its keys. Range watches are also charged for a queue, since
-/// overlapping ranges may each queue the same changes.
+/// Memory counted per watch, excluding its keys. A watch on a key range also counts `QUEUE_BYTES` for its
+/// change queue, since overlapping ranges may each queue the same changes.
 const WATCH_BYTES: usize = 1 << 10;
 const QUEUE_BYTES: usize = 16 << 10;
 
@@ -38,13 +39,15 @@ const QUEUE_BYTES: usize = 16 << 10;
 /// messages over 4 MiB.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// Event bytes collected and encoded ahead of the connection. A single response may exceed it.
+/// Maximum event bytes collected and encoded at a time before they are written to the connection. A single
+/// response may exceed it.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Maximum watches drained per lock acquisition, since the event loop may be waiting for the lock.
+/// Maximum watches whose events are collected while holding the watch registry lock once, since the event
+/// loop may be waiting for that lock.
 const MAX_WATCHES_PER_PASS: usize = 256;
 
-/// The lock is also released once lagging watches have scanned history for this long.
+/// Maximum time that lagging watches may scan the history before the watch registry lock is released.
 const MAX_SCAN_TIME: Duration = Duration::from_millis(2);
 
 /// Tokio's timer resolution; shorter delays are skipped.
@@ -124,7 +127,8 @@ impl QueuedResponse {
         })
     }
 
-    /// This response's share of the change list, which is shared by all watches on the same range.
+    /// The memory attributed to this response: the size of its change list divided by the number of holders,
+    /// since watches on the same range share that list.
     fn own_bytes(&self) -> usize {
         match self {
             QueuedResponse::Control(_) => 0,
@@ -196,7 +200,8 @@ impl WatchStream {
             let is_first = chunk.is_empty();
             self.encode(response, &mut chunk);
             if is_first {
-                // Other responses are usually of similar size, so preallocate to avoid repeated copying.
+                // The remaining queued responses are usually about as large as this one, so preallocate for
+                // them to avoid repeated copying.
                 chunk.reserve((chunk.len() * self.responses.len()).min(bytes));
             }
         }
@@ -365,7 +370,8 @@ impl WatchStream {
                 Err(WatchCompacted(compacted)) => {
                     watches.close(slot);
                     self.open.remove(&id);
-                    // Use revision 0, because a client would resume from the header's revision.
+                    // Put revision 0 in the header of the "compacted" response. Clients resume from the
+                    // header's revision, so the current one would make them skip events.
                     self.queue_control(id, Some(0), |control| {
                         (control.canceled, control.compact_revision) = (true, compacted)
                     });
@@ -376,7 +382,8 @@ impl WatchStream {
         drop(watches);
         self.cancel_oversized();
         if self.ready.is_empty() && std::mem::take(&mut self.wants_progress) {
-            // Skip the notification if a watch starts at a future revision, or its client would resume too early.
+            // Skip the progress notification if a watch starts at a future revision. Its client would
+            // otherwise resume from a revision before the one it asked for.
             if self.open.values().all(|watch| watch.interest.start <= revision + 1) {
                 self.queue_control(NO_WATCH, Some(revision), |_| {});
             }
@@ -384,8 +391,8 @@ impl WatchStream {
         self.recheck_permissions();
     }
 
-    /// Cancels a watch whose next revision exceeds the response limit. Such a response is always last in the
-    /// queue, since it fills a chunk.
+    /// Cancels a watch if the events of a single revision exceed the response size limit. Only the last
+    /// queued response needs checking, because collecting stops after one that large.
     fn cancel_oversized(&mut self) {
         let limit = self.call.shared().budget.shares.max_response;
         if let Some(last @ &QueuedResponse::Events { id, .. }) = self.responses.back()

@@ -42,7 +42,7 @@ pub(crate) struct Counts {
 pub(crate) struct CallCounts {
     pub(crate) service: &'static str,
     pub(crate) method: &'static str,
-    /// `unary`, `server_stream` or `bidi_stream`.
+    /// The RPC type for the metrics label: `unary`, `server_stream` or `bidi_stream`.
     pub(crate) kind: &'static str,
     pub(crate) started: AtomicU64,
     /// Completed calls by gRPC status code.

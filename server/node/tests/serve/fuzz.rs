@@ -18,7 +18,8 @@ const PIPELINE_DEPTH: u64 = 48;
 /// Concurrent connections.
 const CLIENTS: u64 = 3;
 
-/// Contains no invalid escapes, since those close the connection and would abort the batch.
+/// Key paths for random requests. None has an invalid percent escape, which would close the connection and
+/// abort the pipelined batch.
 const PATHS: &[&str] = &[
     "",
     "/",
@@ -296,7 +297,7 @@ fn fuzz_json_gateway_always_responds_with_json() {
     );
     let mut statuses = BTreeMap::<u16, u64>::new();
     for round in 0..rounds(2_000) {
-        // Half of the inputs are valid JSON, or few would reach a handler.
+        // Force half of the inputs to be valid JSON; otherwise few would reach a handler.
         let is_wanted = |input: &Vec<u8>| {
             round % 2 == 0
                 || serde_json::Deserializer::from_slice(input)

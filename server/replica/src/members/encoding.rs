@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 const VERSION: u8 = 1;
 
-/// More IDs than any cluster will ever have; a longer list indicates corruption.
+/// Maximum length of a decoded list of member IDs. No cluster has this many, so a longer list indicates corruption.
 const MAX_IDS: u64 = 1 << 20;
 
 fn put_u64(out: &mut Vec<u8>, number: u64) {

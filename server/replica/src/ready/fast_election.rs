@@ -23,7 +23,7 @@ pub(super) struct FastElection {
     /// This member's rank among the remaining voters, and their count.
     rank: u64,
     voters: u64,
-    /// Length of a campaign slot.
+    /// Length of the time slot in which each voter campaigns in turn, in milliseconds.
     slot_ms: Millis,
     /// The time of this member's next campaign, and its remaining attempts.
     next_campaign_at: Millis,
@@ -37,7 +37,7 @@ impl Consensus {
         if raft.state != StateRole::Follower || raft.leader_id != peer || peer == 0 {
             return;
         }
-        // Without a leader Raft grants pre-votes at once.
+        // Forget the dead leader, because Raft grants pre-votes immediately only when it has no leader.
         raft.leader_id = 0;
         let voters = raft.prs().conf().voters().ids();
         let others: Vec<u64> = voters.iter().filter(|id| *id != peer).collect();

@@ -8,9 +8,9 @@ use crate::ready::Consensus;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
 impl Consensus {
-    /// Whether removed members may be notified: this member is the leader and every voter has durably
-    /// committed the removal. A voter that has not, but has the longest log, needs their votes to win an
-    /// election.
+    /// Whether removed members may be notified to stop: this member is the leader and every voter has durably
+    /// committed the removal. Until then, the voter with the longest log may need the removed members' votes
+    /// to win an election.
     pub(crate) fn may_notify_removed(&self) -> bool {
         let has_committed = |id: &u64| {
             let progress = self.node.raft.prs().get(*id);

@@ -130,7 +130,7 @@ impl Replica {
         }
     }
 
-    /// The entry's sequence number, if it is a client request proposed by this incarnation.
+    /// The entry's sequence number, if it is a client request that this member proposed since its last start.
     pub(super) fn own_sequence(&self, entry: &Entry) -> Option<u64> {
         let origin = Origin::decode(&entry.context).ok()?;
         let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL_SEQUENCE;

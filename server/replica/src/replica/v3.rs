@@ -71,7 +71,8 @@ impl Replica {
         };
         let proposed = self.consensus.propose(vec![entry::encode(origin, &command)]);
         if proposed.is_err() {
-            // No ReadIndex round can have been deferred since the leases were marked as expiring.
+            // The returned list of deferred ReadIndex rounds is empty, because the leases were only just
+            // marked as expiring.
             drop(self.leases.finish_expiry());
         }
         proposed.is_ok()

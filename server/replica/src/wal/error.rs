@@ -8,7 +8,7 @@ pub enum WalError {
     /// Written by another version of this program.
     #[error("{} has format version {found}, this program supports {supported}", path.display())]
     Version {
-        /// The file.
+        /// Path of the file with the unsupported version.
         path: PathBuf,
         /// The file's format version.
         found: u64,
@@ -42,7 +42,7 @@ pub enum WalError {
         index: u64,
         /// The entry's encoded size.
         bytes: usize,
-        /// The limit.
+        /// The maximum entry size, in bytes.
         limit: usize,
     },
     /// The entries to append are not contiguous with the log.

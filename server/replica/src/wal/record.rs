@@ -116,7 +116,7 @@ pub struct RecordPosition {
     pub seed: u32,
     /// The record's offset in the segment.
     pub offset: u32,
-    /// The segment's synced offset before this record's batch was written.
+    /// The offset up to which the segment had been fsynced before this record's batch was written.
     pub synced: u32,
     /// Whether this is the last record of its batch.
     pub last: bool,
@@ -151,7 +151,7 @@ fn initial_crc(seed: u32, offset: u32) -> u32 {
 pub struct Header {
     data_crc: u32,
     length: usize,
-    /// The segment's synced offset before this record's batch was written.
+    /// The offset up to which the segment had been fsynced before this record's batch was written.
     pub synced: usize,
     /// The numeric record type.
     pub kind: u32,

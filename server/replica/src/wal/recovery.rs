@@ -52,7 +52,7 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     }
     hard_state.commit = hard_state.commit.max(index);
     if hard_state.term < term {
-        // No vote was cast in a term that was never persisted.
+        // The snapshot's term is newer than the persisted one, so this member cannot have voted in it.
         hard_state.term = term;
         hard_state.vote = 0;
     }

@@ -7,10 +7,10 @@ const RETAINED_SNAPSHOTS: usize = 2;
 /// A log position: index and term. Later positions compare greater.
 pub type Position = (u64, u64);
 
-/// The published snapshots.
+/// The snapshots kept on disk, tracked by log position.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedSnapshots {
-    /// Oldest first.
+    /// Log positions of the retained snapshots, oldest first.
     positions: Vec<Position>,
 }
 
@@ -22,7 +22,7 @@ impl RetainedSnapshots {
         RetainedSnapshots { positions: kept }
     }
 
-    /// The name of a snapshot.
+    /// Formats a snapshot's name from its index and term.
     pub fn format_name((index, term): Position) -> String {
         format!("{index:016x}-{term:016x}")
     }

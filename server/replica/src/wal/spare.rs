@@ -12,7 +12,7 @@ pub const TEMP_SEGMENT_NAME: &str = "prepare.tmp";
 pub struct SpareSegment<F> {
     /// The segment number, which determines the file name.
     pub number: u64,
-    /// The file.
+    /// The open segment file.
     pub file: F,
     /// The seed for record checksums.
     pub seed: u32,

@@ -8,7 +8,7 @@ use berth_replica::{Persist, Recovered, SnapshotMeta};
 use std::path::PathBuf;
 
 impl Disk {
-    /// Planted bug: returns the write with part of it omitted.
+    /// Injected bug: returns the WAL write with part of it omitted.
     pub(super) fn faulty_write(&self, persist: &Persist) -> Option<Persist> {
         let (mut entries, mut hard_state) = (persist.entries.clone(), persist.hard_state.clone());
         match self.plant {
@@ -75,7 +75,7 @@ impl Disk {
         self.initialized = false;
     }
 
-    /// Loses the latest term and vote.
+    /// Injected bug: drops the latest term and vote from the WAL.
     pub(crate) fn lose_hard_state(&mut self) {
         self.rewrite_wal(|recovered| {
             recovered.hard_state.term = recovered.hard_state.term.saturating_sub(1);
@@ -83,7 +83,7 @@ impl Disk {
         });
     }
 
-    /// Loses the last synced entries and lowers the commit index to match.
+    /// Injected bug: drops the last synced entries from the WAL and lowers the commit index to match.
     pub(crate) fn lose_entries(&mut self, count: usize) {
         self.rewrite_wal(|recovered| {
             recovered

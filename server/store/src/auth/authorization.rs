@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 pub enum Caller {
     /// An unauthenticated client.
     Anonymous,
-    /// The store itself, or a host of its cluster.
+    /// An internal caller with unrestricted access: the store itself, or a host of its cluster.
     Cluster,
     /// A client authenticated by a certificate with this common name.
     Certified(String),
@@ -107,7 +107,7 @@ impl CallerPermissions<'_> {
         } else {
             span
         });
-        // The range is covered from its start up to this key.
+        // The permissions checked so far cover the requested range from its start up to this key.
         let mut covered = Cow::Borrowed(span.key);
         for permission in permissions.iter().filter(applies) {
             if permission.key[..] > covered[..] {

@@ -20,7 +20,7 @@ pub enum AuthChange {
         name: String,
         /// The password hash; the change is rejected without one.
         hash: Option<String>,
-        /// The roles.
+        /// The roles to grant to the new user.
         roles: Vec<String>,
     },
     /// Creates a user or changes its password.
@@ -73,14 +73,14 @@ pub enum AuthChange {
 pub enum AuthOutcome {
     /// The user after the change.
     User {
-        /// The user.
+        /// The created or updated user.
         user: User,
         /// Whether the user is new and no roles were requested; only then does etcd return 201.
         created: bool,
     },
     /// The role after the change.
     Role {
-        /// The role.
+        /// The created or updated role.
         role: Role,
         /// Whether the role is new.
         created: bool,

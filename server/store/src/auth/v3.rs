@@ -33,16 +33,16 @@ pub enum UserChange {
     },
     /// Grants a role to a user.
     GrantRole {
-        /// The user.
+        /// Name of the user that is granted the role.
         user: String,
-        /// The role.
+        /// Name of the role to grant.
         role: String,
     },
     /// Revokes a role from a user.
     RevokeRole {
-        /// The user.
+        /// Name of the user that loses the role.
         user: String,
-        /// The role.
+        /// Name of the role to revoke.
         role: String,
     },
     /// Creates a role without permissions.
@@ -60,7 +60,8 @@ pub enum UserChange {
 }
 
 impl UserChange {
-    /// The size of its names and keys, whose limits are only checked when it is applied.
+    /// Total bytes of the names and keys in this change. They can be large, since their length limits are
+    /// only checked at apply time.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::AddUser { name, .. }
@@ -275,7 +276,7 @@ impl Auth {
     }
 }
 
-/// The accounted size and the digest of a role's permissions.
+/// The size that a role's permissions count against the auth size limit, and their digest.
 fn size_and_digest(role: &str, list: &[Permission]) -> (usize, u64) {
     let start = (
         accounted_size(role),

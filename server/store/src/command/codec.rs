@@ -112,7 +112,7 @@ pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
     }
 }
 
-/// Reads a write of one explicit key whose tag has already been read; other tags are rejected.
+/// Decodes a single-key write command, given its already read type tag; tags of other commands are rejected.
 pub(crate) fn read_key_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, CodecError> {
     Ok(match tag {
         TAG_SET => Kind::Set(read_put(from)?),

@@ -9,7 +9,7 @@ pub(crate) type ModelError = (u16, String);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
-    /// `None` is a directory.
+    /// The entry's value; `None` for a directory.
     value: Option<Value>,
     children: BTreeMap<String, Entry>,
     created: u64,

@@ -13,7 +13,8 @@ use crate::cargo;
 /// A test binary and the working directory that cargo would run it in.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Program {
-    /// `swarm` for a black-box suite, `berth-store` for a crate's unit tests, `berth-store/model` for one of its suites.
+    /// The test binary's name: for example `swarm` for a black-box suite, `berth-store` for a crate's unit
+    /// tests, `berth-store/model` for its integration tests.
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) directory: PathBuf,

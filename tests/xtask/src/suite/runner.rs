@@ -25,17 +25,18 @@ const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 const FULL_RUN_TIMEOUT: Duration = Duration::from_secs(150 * 60);
 /// How long leftover processes may take to exit after the last test.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Hidden settings that save CPU time. By default a new store zero-fills 32 MiB, a new engine 4 MiB, and each
-/// password hash takes 60 ms.
+/// Test-only environment variables that save CPU time. Without them a new store zero-fills a 32 MiB log
+/// segment, a new engine a 4 MiB journal, and each password hash takes 60 ms.
 const TEST_ONLY_ENV_VARS: [(&str, &str); 3] = [
     ("BERTH_TEST_SEGMENT_BYTES", "1048576"),
     ("BERTH_TEST_JOURNAL_BYTES", "262144"),
     ("BERTH_TEST_BCRYPT_COST", "4"),
 ];
-/// A small stand-in for the berth binary in the built-in image, which each engine copies and hashes when it
-/// lists images.
+/// A small stand-in for the berth binary in the built-in container image. It saves time, because each engine
+/// copies and hashes that binary when it lists images.
 const STAND_IN_BINARY: &str = "/bin/busybox";
-/// The standard library's `distutils`; later Python versions only have the setuptools copy.
+/// A file that exists if Python's standard library still includes `distutils`; later versions only have the
+/// copy in setuptools.
 const DISTUTILS: &str = "/usr/lib/python3.11/distutils/spawn.py";
 /// The nice value of heavy tests: a third of the normal CPU share. With less, they could time out on a busy machine.
 const HEAVY_NICENESS: i32 = 5;
@@ -49,7 +50,8 @@ pub(super) struct RunContext {
     pub(super) cache: PathBuf,
     /// The value of `PATH`.
     pub(super) path: std::ffi::OsString,
-    /// The path of [`sandbox::sealed_copy`].
+    /// The path of the sealed memfd copy of the berth binary that all tests share; see
+    /// [`sandbox::copy_to_sealed_memfd`].
     pub(super) sealed_copy: String,
 }
 
@@ -135,9 +137,11 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     }
     if !schedule::is_in_section("defaults", test) && !crate::is_full_run() {
         command.envs(TEST_ONLY_ENV_VARS).env("TMPDIR", sandbox::TMPFS_DIR);
-        // Otherwise Go programs spend a seventh of a short run on garbage collection and idle threads.
+        // Tune the Go runtime: by default, short-lived Go programs spend a seventh of their time on garbage
+        // collection and idle threads.
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
-        // Otherwise docker-compose spends a third of its startup time importing setuptools.
+        // Use Python's own `distutils`; otherwise docker-compose spends a third of its startup time importing
+        // setuptools.
         if Path::new(DISTUTILS).exists() {
             command.env("SETUPTOOLS_USE_DISTUTILS", "stdlib");
         }

@@ -18,15 +18,16 @@ const NONE: Option<&str> = None;
 const CGROUPS: &str = "/sys/fs/cgroup";
 /// The directory where `ip netns` keeps named network namespaces.
 const NETNS_DIR: &str = "/run/netns";
-/// Each test gets an empty tmpfs here. The directory exists on every Debian system, and no program in the
-/// tests needs its contents.
+/// The mount point of each test's empty tmpfs. The directory exists on every Debian system, and no program in
+/// the tests needs its contents.
 pub(super) const TMPFS_DIR: &str = "/run/lock";
 
 /// `ip` commands that set up loopback. Without an address other than 127.0.0.1, libc resolves no names to
 /// IPv4 addresses.
 const LOOPBACK_SETUP: &str = "link set lo up\naddress add 127.0.0.2/8 dev lo\n";
 
-/// Copies the binary into a sealed memfd. Otherwise each engine would create its own copy for its keeper.
+/// Copies the binary into a sealed memfd that all tests share. Otherwise each engine would create its own
+/// copy to run its keeper (container shim) from.
 pub(super) fn copy_to_sealed_memfd(program: &Path) -> anyhow::Result<File> {
     let mut copy = File::from(memfd_create(
         "berth-keeper",
@@ -51,7 +52,8 @@ fn run_in_new_namespaces<T: Send>(
     thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| anyhow!("the runner panicked"))?
 }
 
-/// Runs `work` in a mount namespace where the unpacked servers appear to be installed.
+/// Runs `work` in a mount namespace where the third-party server packages unpacked in `dir` are overlaid so
+/// that they appear installed.
 pub(super) fn with_server_packages_mounted<T: Send>(
     dir: &Path,
     work: impl FnOnce() -> anyhow::Result<T> + Send,

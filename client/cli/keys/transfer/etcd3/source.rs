@@ -105,7 +105,8 @@ impl SourceEtcd {
         let stream = match watch {
             Some(stream) => stream,
             None => {
-                // The probe selects a reachable member and refreshes the auth token.
+                // Send a cheap range request first, which selects a reachable member and refreshes the auth
+                // token for the watch.
                 self.call::<RangeResponse>("kv/range", &probe_request()).await?;
                 let create_request = Some(WatchCreateRequest {
                     key: Bytes::from_static(ALL_KEYS),

@@ -113,7 +113,7 @@ async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
 #[tokio::test]
 async fn store_without_v3_does_not_block_v2() {
     let (store, path) = (RealStore::start("v3-none").await, KeysPath::new("v3-none"));
-    // A hung call times out after five seconds.
+    // Make v3 requests hang. Each takes five seconds to time out, which must not delay the v2 keys.
     store.mode.store(HANGS_IN_V3, Ordering::SeqCst);
     let harness = start(&store, &path, 60);
     let started = Instant::now();

@@ -32,7 +32,7 @@ pub(super) struct LeasedKeys {
 enum LeaseState {
     /// The lease may still exist from a previous engine run.
     Inherited,
-    /// A call failed with an unknown outcome.
+    /// A store request failed with an unknown outcome, so the lease's state is unknown.
     Unknown,
     Absent,
     /// The lease was granted or renewed at this time.
@@ -87,8 +87,8 @@ impl LeasedKeys {
         }
         let writes = self.plan_writes(wanted);
         let mut result = Ok(());
-        // Write each layout separately, since the user may have permissions for only one. Their keys differ
-        // in the first byte.
+        // Write the SkyDNS and Traefik keys in separate transactions, since the store user may have
+        // permission for only one of them. The first byte of a key tells them apart.
         let layouts = writes.chunk_by(|(a, _), (b, _)| a.bytes().next() == b.bytes().next());
         for writes in layouts
             .flat_map(|writes| writes.chunks(MAX_TXN_WRITES))

@@ -50,7 +50,7 @@ impl Actions {
         });
     }
 
-    /// Also called for containers whose exit was never observed.
+    /// Releases a container's host resources synchronously. Also used for containers whose exit was never observed.
     pub(crate) fn clean_blocking(&self, container: &Container) {
         self.undo_host_setup(container, Launcher::cleanup);
     }
@@ -68,8 +68,8 @@ impl Actions {
         self.shared.volumes.release(id);
     }
 
-    /// Renames the container's directory for deletion, then sends `Hidden`. Waits for current users of its
-    /// files and blocks new ones until then.
+    /// Renames the container's directory for later deletion, then notifies the event loop (`Hidden`). Waits
+    /// for current users of its files and blocks new ones until then.
     pub(crate) fn rename_dir_for_deletion(&self, container: &Arc<Container>) {
         let (actions, id) = (self.clone(), container.id.clone());
         let has_run = container.run.started_at != 0;
@@ -93,8 +93,8 @@ impl Actions {
         hidden.is_ok()
     }
 
-    /// Deletes a hidden container directory. While the container's record exists, the empty directory stays
-    /// as a tombstone.
+    /// Deletes a container directory that was renamed for deletion. While the container's record exists, the
+    /// empty directory stays as a tombstone.
     pub(crate) fn erase(&self, id: &str, recorded: bool) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
@@ -111,7 +111,7 @@ impl Actions {
         }
     }
 
-    /// Kills a container that has no record.
+    /// Kills a container that is not in the engine's database.
     pub(crate) fn kill_stray(&self, id: &str, runs: bool) {
         let killed = if runs {
             self.shared.launcher.signal(id, SIGKILL)

@@ -1,5 +1,5 @@
-//! Fencing for containers that must never run twice: the keeper kills each at its deadline, which the
-//! `StartGate` keeps extending.
+//! Fencing for containers that must never run on two hosts at once. The keeper (container shim) kills each at
+//! its deadline, which the cluster extends whenever this host renews its lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
@@ -12,7 +12,8 @@ use super::{Actions, Shared};
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
-    /// Asks the `StartGate` whether a container may start, and returns its fencing deadline.
+    /// Asks the cluster whether a container may start. Returns the deadline, if any, at which it must be
+    /// killed unless this host renews its lease.
     pub(super) fn check_start_allowed(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         if self.shared.gate.as_ref().is_some_and(|gate| gate.is_moving_away(id)) {
             return Err(LaunchFailure {
@@ -40,12 +41,14 @@ impl Actions {
         Ok(deadline)
     }
 
-    /// Whether a container's deadline has passed: the keeper has killed it, and it may not start.
+    /// Whether a container's fencing deadline passed without a renewal of the host's lease. It has then been
+    /// killed and may not start.
     pub(crate) fn is_fenced(&self, id: &str) -> bool {
         self.deadline(id).is_err()
     }
 
-    /// Spawns a task that forwards deadline extensions to the keeper.
+    /// Spawns a task that passes extended fencing deadlines to the keeper (container shim), which kills
+    /// containers at their deadline.
     pub(crate) fn follow_deadlines(&self) {
         if let Some(gate) = &self.shared.gate {
             let following = forward_deadline_updates(Arc::downgrade(&self.shared), gate.watch_fencing_deadlines());
@@ -56,14 +59,15 @@ impl Actions {
 
 async fn forward_deadline_updates(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
     let mut before = BTreeMap::new();
-    // The lease may have been renewed before the engine started.
+    // Apply the current deadlines at once, because the host's lease may have been renewed before the engine started.
     deadlines.mark_changed();
     while deadlines.changed().await.is_ok() {
         let Some(shared) = shared.upgrade() else { return };
         let current = deadlines.borrow_and_update().clone();
         let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
-        // Containers started since the last renewal are not in the previous map.
+        // Also clear the cancelled deadlines of containers started since the last lease renewal, which the
+        // previous deadline map does not contain.
         changes.extend(
             take_containers_with_cleared_deadline(&shared)
                 .into_iter()
@@ -81,7 +85,7 @@ async fn forward_deadline_updates(shared: Weak<Shared>, mut deadlines: watch::Re
     }
 }
 
-/// The containers that have started with a deadline, and no longer have one. Each is returned once.
+/// Returns the containers that were started with a fencing deadline but no longer have one. Each is returned only once.
 fn take_containers_with_cleared_deadline(shared: &Shared) -> Vec<String> {
     let started = shared
         .with_deadline

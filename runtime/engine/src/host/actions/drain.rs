@@ -19,13 +19,13 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_millis(200);
 /// Poll interval for open connections.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Draining ends early after this long without connections, which is enough for a client that has just
-/// resolved the address.
+/// Draining ends early after this long without connections. That gives a client that has just looked up the
+/// container's address time to connect.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 impl Actions {
-    /// Waits for the announcer to deregister the container, then for its connections up to the time in its
-    /// drain label. Sends `Drained`.
+    /// Waits until the container is removed from service discovery, then until its connections close or the
+    /// time in its drain label is up. Then notifies the event loop (`Drained`).
     pub(crate) fn drain(
         &self,
         container: &Arc<Container>,

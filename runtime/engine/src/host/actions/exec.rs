@@ -38,7 +38,7 @@ impl Actions {
 
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
-        // PID reuse is harmless here: the keeper would no longer know the container and reject the exec.
+        // PID reuse is harmless here: if the container has exited, the keeper (container shim) rejects the exec.
         let root = Root::from_pid(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
         let accounts = root.account_files().map_err(host_failure)?;
         let placement = ExecPlacement {

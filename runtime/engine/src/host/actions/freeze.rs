@@ -8,7 +8,7 @@ use crate::model::inputs::Input;
 use crate::model::lifecycle::Ticket;
 
 impl Actions {
-    /// Freezes the container's cgroup, then sends `Froze`.
+    /// Freezes the container's cgroup, then notifies the event loop (`Froze`).
     pub(crate) fn freeze(&self, container: &Container, ticket: Ticket) {
         let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {
@@ -24,7 +24,7 @@ impl Actions {
         });
     }
 
-    /// Thaws the container's cgroup, then sends `Thawed`.
+    /// Thaws the container's cgroup, then notifies the event loop (`Thawed`).
     pub(crate) fn thaw(&self, container: &Container, ticket: Option<Ticket>) {
         let (id, group) = (container.id.clone(), self.cgroup(container));
         self.spawn(move |actions| {

@@ -37,7 +37,7 @@ impl Actions {
         self.with_images(move |images| images.resolve(&reference)).await
     }
 
-    /// Blocking work on the image store.
+    /// Runs `work` with the image store on a blocking thread.
     pub(crate) async fn with_images<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,

@@ -19,11 +19,11 @@ const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Exit timeout for a killed process that is not blocked; freeing a lot of memory takes time.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Interval between checks, and the timeout of each.
+/// Interval between checks for a stuck process in a killed container. Also the timeout of each check.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Actions {
-    /// Sends `Stuck` if a killed container does not exit.
+    /// Notifies the event loop (`Stuck`) if a killed container does not exit.
     pub(crate) fn watch_killed(&self, container: &Arc<Container>, mut run: watch::Receiver<RunState>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         let exits = run.borrow().exits;
@@ -52,7 +52,8 @@ impl Actions {
         }
     }
 
-    /// Has a timeout, because reading `/proc` can hang too.
+    /// Finds a container process in uninterruptible sleep. The scan has a timeout, because reading `/proc`
+    /// can hang too.
     async fn stuck_process(&self, container: &Container) -> Option<StuckProcess> {
         let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
         let scan = self.blocking(move || stuck::find(&shared.launcher.processes(&group).unwrap_or_default()));

@@ -1,4 +1,5 @@
-//! Starts a container: mounts the rootfs, assigns ports and addresses, builds the plan and passes it to the keeper.
+//! Starts a container: mounts the rootfs, assigns ports and addresses, builds the launch plan and passes it
+//! to the keeper (container shim).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -81,7 +82,7 @@ impl Actions {
         let facts = shared.current_host_info();
         let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
         let recorded = self.persist_launch_plan(&container.id, &plan, ports.clone())?;
-        // Do this before the start, since the container may exit immediately.
+        // Keep a handle to the rootfs mount before starting the container, since it may exit immediately.
         if let Some(held) = held {
             shared.roots.hold(&container.id, held);
         }
@@ -90,7 +91,7 @@ impl Actions {
             shared.roots.close(&container.id);
             self.start_failure(error, container, &plan)
         })?;
-        // The ports are now reserved.
+        // The launch has reserved the host ports, so release the allocator's temporary hold on them.
         drop(choice);
         if placement.resolver {
             self.serve_dns(&container.id);
@@ -219,7 +220,7 @@ impl Actions {
         })
     }
 
-    /// Persists the plan's host steps, so that they can be undone, and waits for the write.
+    /// Saves the host changes that this launch will make, so that they can be undone later, and waits for the write.
     fn persist_launch_plan(
         &self,
         id: &str,
@@ -303,7 +304,7 @@ fn is_volatile(container: &Container) -> bool {
 /// Assigns a free host port to each published port without one. The launch reserves it later and fails if it
 /// was taken in between.
 ///
-/// A container without a routed endpoint publishes nothing.
+/// No ports are published for a container without an externally routed network endpoint.
 pub(super) fn choose_ports(
     container: &Container,
     ipv6: bool,

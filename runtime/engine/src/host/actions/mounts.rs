@@ -68,8 +68,8 @@ impl Actions {
                         let owner = self.user_namespace_of(container).map(|users| users.map().root());
                         create_missing_dirs(path, owner).map_err(|error| mount_failure(mount, &error))?;
                     }
-                    // Near the engine's data directory, slave propagation is a default and not the user's
-                    // request, so it need not work.
+                    // Skip the propagation check for a slave mount that overlaps the engine's data directory:
+                    // there, slave propagation is a default and not something that the user asked for.
                     let data = &self.shared.facts.data_dir;
                     let overlaps_data_dir = data.starts_with(path) || path.starts_with(data);
                     if !overlaps_data_dir || *propagation != Propagation::Slave {

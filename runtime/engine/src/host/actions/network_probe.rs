@@ -17,7 +17,7 @@ const MAX_DRAIN_BYTES: u64 = 64 << 10;
 /// Timeout for draining the rest of the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Checks that a TCP connection succeeds. Both variants carry the probe's output.
+/// Checks that a TCP connection succeeds. Both `Ok` and `Err` carry the health probe's output text.
 pub(super) async fn connect(address: SocketAddr) -> Result<String, String> {
     match TcpStream::connect(address).await {
         Ok(_) => Ok(format!("TCP {address}: connected")),

@@ -16,7 +16,7 @@ use crate::model::error::Failure;
 use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_from_ipv4};
 
-/// World-readable.
+/// Mode of the generated `hosts` and `resolv.conf` files: world-readable.
 const FILE_MODE: u32 = 0o644;
 
 /// Host configuration of a network; `mtu` is the engine's default.
@@ -72,7 +72,8 @@ impl Actions {
         });
     }
 
-    /// Connects a running container to a network with an already stored address, then sends `Joined`.
+    /// Connects a running container to a network, using the address already saved for it, then notifies the
+    /// event loop (`Joined`).
     pub(crate) fn join(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
@@ -114,7 +115,8 @@ impl Actions {
         Ok(self.write_hosts_blocking(container)?)
     }
 
-    /// Disconnects a running container from a network, then sends `Left`. Its record is already updated.
+    /// Disconnects a running container from a network, then notifies the event loop (`Left`). The container's
+    /// record is already updated.
     pub(crate) fn leave(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
@@ -145,7 +147,8 @@ impl Actions {
             if removed.routed
                 && let Err(failure) = self.publish_ports(container)
             {
-                // The disconnect still succeeded; the host ports may have been taken in the meantime.
+                // Only log this error, because the network disconnect itself succeeded. Another process may
+                // have taken the host ports in the meantime.
                 tracing::error!(container = container.id, error = %failure, "cannot republish the container's ports");
             }
         }
@@ -200,7 +203,7 @@ impl Actions {
         let text = berth_plan::hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
         let path = self.directory(&container.id).join("hosts");
         match berth_exec::write_file(&path, FILE_MODE, &text) {
-            // The container is being removed.
+            // Ignore a missing `hosts` file: the container is being removed.
             Err(_) if !path.exists() => Ok(()),
             written => written,
         }

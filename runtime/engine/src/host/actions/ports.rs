@@ -25,7 +25,7 @@ pub(super) struct PortAllocation {
 }
 
 impl PortAllocator {
-    /// Starts the allocation for one launch.
+    /// Starts allocating host ports for one container start.
     pub(super) fn begin(&self, is_taken: impl Fn(&str, IpAddr, u16) -> bool + 'static) -> PortAllocation {
         PortAllocation {
             all: Arc::clone(&self.0),

@@ -53,7 +53,7 @@ impl DueProbe {
 }
 
 impl Actions {
-    /// Sends `ProbeDue` after the given delay.
+    /// Starts a timer that tells the event loop to run the container's next health probe (`ProbeDue`).
     pub(crate) fn arm_probe(&self, id: &str, number: u64, nanos: i64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
@@ -62,7 +62,7 @@ impl Actions {
         });
     }
 
-    /// Sends `DampingOver` after the given delay.
+    /// Starts a timer that notifies the event loop (`DampingOver`) when a container's flap damping period ends.
     pub(crate) fn arm_damping(&self, id: &str, rest: Duration) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {

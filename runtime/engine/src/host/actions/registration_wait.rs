@@ -1,4 +1,5 @@
-//! Delays the response to a start until the container is registered, so that the caller can discover it immediately.
+//! Delays the response to a container start until the container is registered for service discovery, so that
+//! the caller can look it up immediately.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

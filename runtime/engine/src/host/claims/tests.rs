@@ -32,7 +32,7 @@ fn containers_of_another_data_dir_are_reported() {
         }
     };
     let owner = |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
-    // No previous owner.
+    // No data directory is recorded as the containers' owner yet, so there is no conflict.
     assert_eq!(owned("a", &["one", "nobodys"]), None);
     owner("a");
     assert_eq!(owned("a", &["one"]), None);

@@ -64,7 +64,7 @@ impl DnsClient {
     }
 }
 
-/// A resolver's client and data sources.
+/// A DNS resolver: the containers that it serves, and the name tables and upstream servers that it uses.
 #[derive(Debug, Clone)]
 pub(super) struct Resolver {
     pub(super) client: DnsClient,
@@ -89,7 +89,7 @@ impl Quotas {
         }
     }
 
-    /// Returns `None` if the client has exhausted its quota.
+    /// Takes a permit from the client's concurrency quota. Returns `None` if the quota is exhausted.
     fn take(&mut self, from: IpAddr) -> Option<OwnedSemaphorePermit> {
         if self.taken.len() >= MAX_TRACKED_CLIENTS {
             let per_client = self.per_client;
@@ -125,7 +125,8 @@ impl Resolver {
             DnsClient::Neighbours => by_address(),
         };
         let Some(container) = container else {
-            // Not a container: for example the host, which can also reach the bridge.
+            // Refuse queries that do not come from a container, for example from the host, which can also
+            // reach the bridge.
             return error_response(query, ResponseCode::Refused);
         };
         let local = resolve_local((&self.table.borrow(), &self.round_robin), &container, query, is_tcp);

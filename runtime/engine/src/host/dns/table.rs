@@ -11,9 +11,9 @@ use crate::model::networks::ipv6_network_address;
 /// DNS names of all networks, and their visibility to each container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NameTable {
-    /// Keyed by the ID of the querying container.
+    /// The DNS names and servers visible to each container, keyed by container ID.
     pub(crate) views: BTreeMap<String, DnsView>,
-    /// Keyed by network ID, then by lowercase name.
+    /// Container IP addresses, keyed by network ID and then by lowercase DNS name.
     pub(crate) names: BTreeMap<String, BTreeMap<String, BTreeSet<IpAddr>>>,
     /// Reverse lookup names, keyed by network ID and address.
     pub(crate) addresses: BTreeMap<String, BTreeMap<IpAddr, String>>,
@@ -56,7 +56,7 @@ pub(crate) struct Entry {
     pub(crate) names: Vec<(String, BTreeSet<String>)>,
     /// The name returned by reverse lookups.
     pub(crate) ptr_name: String,
-    /// `None` if the container is on no existing network.
+    /// The DNS names and servers visible to this container; `None` if it is on no existing network.
     pub(crate) view: Option<DnsView>,
 }
 

@@ -2,16 +2,19 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Total for all readers. Beyond it a reader loses lines and is notified.
+/// Maximum total size of deleted log files that all readers may keep open. Beyond it a reader loses lines and
+/// is notified.
 pub(super) const MAX_RETAINED_BYTES: u64 = 1 << 30;
 
-/// Minimum charge per file, since each also uses a descriptor.
+/// Each deleted but open log file counts as at least this size towards the limit, because it also uses a file
+/// descriptor.
 pub(super) const MIN_BYTES_PER_FILE: u64 = 4 << 20;
 
-/// Bytes currently retained. Process-wide, because all readers share the disk and descriptors.
+/// Total size of the deleted log files that readers keep open. Process-wide, because all readers share the
+/// disk and file descriptors.
 static RETAINED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// One reader's share of the budget.
+/// The disk space that one log reader has reserved for deleted files that it keeps open.
 #[derive(Debug, Default)]
 pub(super) struct DiskReservation(u64);
 

@@ -1,5 +1,5 @@
-//! Reads a rotated log, oldest file first: `NAME.2`, `NAME.1`, `NAME`. The keeper may rename and delete files
-//! concurrently.
+//! Reads a rotated log, oldest file first: `NAME.2`, `NAME.1`, `NAME`. The keeper (container shim), which
+//! writes the log, may rename and delete files concurrently.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -46,13 +46,15 @@ pub(super) struct LogPosition {
 /// Where to start reading.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Start {
-    /// At the oldest retained line.
+    /// Start at the oldest log line still on disk.
     First,
-    /// At the last N lines.
+    /// Start N lines before the end of the log.
     Tail(u64),
-    /// Shortly before the first line with this time. Lines written before the clock was set back may be skipped.
+    /// Start shortly before the first line with this timestamp. Lines written before the clock was set back
+    /// may be skipped.
     Since(i64),
-    /// N lines after a position. If the position still exists, reading starts there and the caller skips the N lines.
+    /// Resume N lines after a saved log position. If that position still exists, reading starts there and the
+    /// caller skips the N lines.
     After(LogPosition, u64),
 }
 
@@ -60,20 +62,21 @@ pub(super) enum Start {
 #[derive(Debug)]
 pub(super) struct LogFiles {
     path: PathBuf,
-    /// The current file.
+    /// The log file being read.
     file: File,
     /// Read offset in the current file.
     position: u64,
     /// Log line number at `position`; `None` if unknown, as after a tail seek.
     line: Option<u64>,
-    /// The newer files, oldest first.
+    /// The log files to read after the current one, oldest first.
     next: VecDeque<File>,
     /// Also read files created later.
     follow: bool,
     reservation: DiskReservation,
-    /// Lines lost before the first line read.
+    /// Number of requested lines that rotation deleted before reading began.
     missing: u64,
-    /// Lines in dropped files that have no line-count attribute.
+    /// Number of lines in files closed unread to free disk space. Counted here only for files without the
+    /// line-count xattr.
     dropped_lines: u64,
 }
 
@@ -171,7 +174,7 @@ impl LogFiles {
             return Ok(());
         }
         while !self.reservation.set(self.deleted_bytes()?) {
-            // Dropping a file that is still linked would free no space.
+            // Stop at a log file that has not been deleted, because closing it would free no disk space.
             if self.next.front().map(retained_size).transpose()?.unwrap_or_default() == 0 {
                 break;
             }
@@ -226,7 +229,7 @@ fn line_gap(read: Option<u64>, next: Option<u64>) -> u64 {
     read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
 }
 
-/// Disk space charged for a file that is deleted but still open.
+/// The size that a deleted but still open log file counts towards the disk limit; 0 if it is not deleted.
 fn retained_size(file: &File) -> io::Result<u64> {
     let file = file.metadata()?;
     Ok(if file.nlink() == 0 {
@@ -282,14 +285,15 @@ fn open_newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<
                         seen.push(identity);
                         files.push(file);
                     }
-                    // The file was renamed during the scan. Files opened since are newer; leave them for the next scan.
+                    // This file was already opened under another name, so the log rotated during the scan.
+                    // The files opened after it are newer; leave them for the next scan.
                     Some(index) => {
                         seen.truncate(index + 1);
                         files.truncate(index + 1);
                     }
                 }
             }
-            // During rotation one name may be missing.
+            // Tolerate one gap in the numbered log files, which occurs while rotation renames them.
             Err(error) if error.kind() == io::ErrorKind::NotFound && holes == 0 => holes = 1,
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             Err(error) => return Err(error),
@@ -352,7 +356,8 @@ fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
     Ok(written.map(|written| (offset, written)))
 }
 
-/// Scans backwards for the start of the last `lines` lines. Also returns how many lines the file falls short.
+/// Scans backwards for the offset of the last `lines` lines. Also returns how many more lines are needed if
+/// the file has too few.
 fn tail_start(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
     let mut end = file.seek(SeekFrom::End(0))?;
     if lines == 0 {

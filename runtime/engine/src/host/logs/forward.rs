@@ -83,9 +83,10 @@ async fn forward_until_exit(mut forwarder: Forwarder, log: &Path, run: watch::Re
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Checkpoint {
-    /// This many lines after a position.
+    /// The log has been forwarded up to `lines` lines after the position `place`.
     From { place: LogPosition, lines: u64 },
-    /// Legacy format: up to this time, including some lines with that exact time.
+    /// Legacy checkpoint format: the log has been forwarded up to this timestamp, including some of the lines
+    /// with exactly that timestamp.
     Until(i64),
 }
 
@@ -95,11 +96,11 @@ struct Forwarder {
     checkpoint_path: PathBuf,
     checkpointed_at: Instant,
     sent: Option<Checkpoint>,
-    /// The resume position, until the first batch arrives.
+    /// The log position from which forwarding resumed. Cleared when the first batch arrives.
     resumed: Option<LogPosition>,
     /// Already forwarded lines to skip after resuming.
     lines_to_skip: u64,
-    /// The current outage has been logged.
+    /// Whether the current outage of the log destination has already been logged.
     warned: bool,
     id: String,
 }
@@ -165,7 +166,8 @@ impl Forwarder {
         Some(self)
     }
 
-    /// Sends lines until one fails and returns the bytes consumed. Synthetic notices do not advance the checkpoint.
+    /// Sends lines until one fails and returns the bytes consumed. Generated notices about lost lines do not
+    /// advance the checkpoint.
     fn send(&mut self, batch: &[u8], is_from_log: bool) -> usize {
         /// Size of a frame header: stream and length.
         const HEADER: usize = 8;
@@ -305,7 +307,7 @@ mod tests {
         fixture.write("c d e", "0");
         assert_eq!(fixture.forward_and_collect().await, "c d e");
         assert_eq!(fixture.forward_and_collect().await, "");
-        // Older engines saved only the time.
+        // Write a checkpoint in the format of older engines, which saved only a timestamp.
         std::fs::write(fixture.path().with_extension("sent"), "1767225601000000000").expect("written");
         assert_eq!(fixture.forward_and_collect().await, "a b c d e");
         // Three lines were rotated away before they were forwarded.

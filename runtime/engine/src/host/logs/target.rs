@@ -103,7 +103,7 @@ impl LogTarget {
         })
     }
 
-    /// The host's syslog at this socket.
+    /// Creates a log target for a local syslog socket at `path`.
     #[cfg(test)]
     pub(super) fn to_socket(path: PathBuf) -> Self {
         Self {
@@ -132,7 +132,7 @@ impl LogTarget {
                     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
                     Ok(Connection::Datagrams(socket))
                 }
-                // It may be a stream socket.
+                // Connecting as a datagram socket failed, so try it as a stream socket.
                 Err(error) => UnixStream::connect(path).map(Connection::Stream).map_err(|_| error),
             }
         };

@@ -205,7 +205,7 @@ async fn a_container_that_never_ran_has_no_log() {
     assert!(output.recv().await.is_none());
 }
 
-/// A rotated log on disk, with methods that imitate the keeper.
+/// A rotated log on disk, with methods that write and rotate it as the keeper (container shim) does.
 struct RotatedLog {
     temp_dir: tempfile::TempDir,
 }
@@ -259,7 +259,7 @@ impl RotatedLog {
         open(&self.path(0), options)
     }
 
-    /// Sets the xattr in which the keeper records how many lines precede a file.
+    /// Sets the xattr in which the log writer records how many lines precede a log file.
     fn set_lines_before(&self, number: usize, lines: u64) {
         let lines = lines.to_string();
         let flags = rustix::fs::XattrFlags::empty();
@@ -297,7 +297,7 @@ fn older_files_are_not_opened_without_rotation() {
     let files = RotatedLog::new(&["b", "a"]);
     let mut reader = files.reader(None);
     assert_eq!(read_remaining(&mut reader), "a b");
-    // Opening this symlink loop would fail.
+    // Replace the older log file with a symlink loop, so that the test fails if the reader opens it.
     std::fs::remove_file(files.path(1)).expect("removed");
     std::os::unix::fs::symlink(files.path(1), files.path(1)).expect("linked");
     files.write(0, "c");
@@ -317,7 +317,7 @@ fn follow_survives_rotation_and_truncation() {
     files.write(0, "f");
     assert_eq!(read_remaining(&mut reader), "d e f");
     files.rotate(3);
-    // After the rename, before the next file is created.
+    // Read in the middle of a rotation: the log file has been renamed, but the new one does not exist yet.
     assert_eq!(read_remaining(&mut reader), "");
     files.write(0, "g");
     assert_eq!(read_remaining(&mut reader), "g");
@@ -416,7 +416,8 @@ fn reader_reports_lines_lost_to_rotation() {
         std::fs::remove_file(files.path(0)).expect("removed");
         files.write(0, "x");
         files.set_lines_before(0, 111);
-        // The first file is still open; seven lines were lost between the two.
+        // The reader still has the first file open and finishes it. Seven lines were lost between that file
+        // and the next.
         let expected = "d berth: 7 lines are missing here: the log removed them before they were read\nx";
         assert_eq!(read_remaining(&mut reader), expected);
         std::fs::remove_file(files.path(0)).expect("removed");

@@ -21,12 +21,12 @@ const ROTATION_EVENTS: WatchFlags = WatchFlags::CREATE.union(WatchFlags::MOVED_T
 #[derive(Debug)]
 pub(super) struct LogWatcher {
     directory: PathBuf,
-    /// `None` if inotify is exhausted.
+    /// The inotify descriptor; `None` if the inotify limit was reached and the log is polled instead.
     watch: Option<AsyncFd<OwnedFd>>,
 }
 
 impl LogWatcher {
-    /// Returns `None` if the log's directory does not exist.
+    /// Starts watching a log. Returns `None` if its directory does not exist.
     pub(super) fn new(path: &Path) -> io::Result<Option<Self>> {
         let directory = path.parent().unwrap_or(path).to_owned();
         let watch = match watch(&directory) {

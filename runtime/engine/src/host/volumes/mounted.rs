@@ -85,7 +85,7 @@ impl MountUsers {
         self.with(|all| all.entry(volume.to_owned()).or_default().insert(holder.to_owned()));
     }
 
-    /// The volumes that a holder uses.
+    /// The volumes used by `holder`, a container or file request.
     pub(super) fn volumes_of(&self, holder: &str) -> Vec<String> {
         self.with(|all| {
             let own = all.iter().filter(|(_, holders)| holders.contains(holder));
@@ -93,7 +93,7 @@ impl MountUsers {
         })
     }
 
-    /// Removes a holder and returns whether the volume is now unused.
+    /// Records that `holder`, a container or file request, no longer uses the volume. Returns whether it is now unused.
     pub(super) fn remove(&self, volume: &str, holder: &str) -> bool {
         self.with(|all| {
             let Some(holders) = all.get_mut(volume) else {

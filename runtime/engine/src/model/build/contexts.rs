@@ -9,7 +9,8 @@ use super::BuildRequest;
 /// Directory in the main context that carries the named contexts, in numbered subdirectories.
 pub const NAMED_CONTEXTS_DIR: &str = ".berth.build.contexts";
 
-/// JSON file in that directory that maps names to [`NamedContext`], for contexts not listed in the request.
+/// JSON file in [`NAMED_CONTEXTS_DIR`] that maps names to [`NamedContext`], for build contexts not listed in
+/// the request.
 pub const CONTEXTS_INDEX: &str = "index.json";
 
 /// The source of a named build context.

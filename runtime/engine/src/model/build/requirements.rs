@@ -20,7 +20,8 @@ pub struct BuildRequirements {
 }
 
 impl BuildRequest {
-    /// Analyzes the request's inline Dockerfile. Misses names that depend on stage-level `ARG`s.
+    /// Finds the images, secrets and files that the request's inline Dockerfile needs. Names that depend on
+    /// an `ARG` declared inside a stage are not found.
     ///
     /// # Errors
     /// If the Dockerfile is invalid or lacks the target stage.
@@ -80,7 +81,7 @@ fn mount_option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
     found.map(|(_, value)| value)
 }
 
-/// The secrets of one instruction.
+/// The IDs of the secrets that a Dockerfile instruction mounts.
 fn mounted_secret_ids(instruction: &Instruction, scope: &[String], escape: char) -> Vec<String> {
     let mounts = mount_flag_values(instruction).filter_map(|mount| expand(mount, scope, escape).ok());
     let mounts = mounts.filter(|mount| mount_option(mount, &["type"]) == Some("secret"));
@@ -106,7 +107,7 @@ fn context_paths_read(instruction: &Instruction, escape: char) -> Option<Vec<Str
         sources.pop();
         sources.retain(|source| !source.starts_with("<<"));
     }
-    // A trigger runs in later stages and may read any file.
+    // An `ONBUILD` trigger runs in later stages and may read any file of the build context.
     if instruction.keyword == Keyword::OnBuild {
         return None;
     }

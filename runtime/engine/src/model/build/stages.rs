@@ -25,7 +25,8 @@ pub(crate) struct Stage {
     pub(crate) base: Base,
     pub(crate) from: Instruction,
     pub(crate) instructions: Vec<Instruction>,
-    /// A named context overrides this stage, so its instructions are ignored.
+    /// Whether a named build context (`--build-context`) replaces this stage, in which case the stage's
+    /// instructions are ignored.
     is_overridden: bool,
 }
 

@@ -15,8 +15,8 @@ use crate::model::registration::{InstanceState, RegisteredPort, Registration};
 /// Prefix of registrator-style variables.
 const SERVICE_VARIABLE_PREFIX: &str = "SERVICE_";
 
-/// Limit on registered ports per container, lowest first, since each is a key in the store. Only large port
-/// ranges exceed it.
+/// Maximum number of a container's ports registered for service discovery, since each takes a key in the
+/// store. The lowest ports are kept. Only large port ranges exceed the limit.
 const MAX_REGISTERED_PORTS: usize = 4096;
 
 impl Container {
@@ -57,9 +57,9 @@ impl Container {
         self.address().map(|endpoint| endpoint.address.into())
     }
 
-    /// The registration for the announcer; `None` if the container has no ports, is neither running nor
-    /// restarting, or is unreachable. `owner` owns the network namespace: the container itself or the one it
-    /// joined, or `None` if that has exited.
+    /// The container's service discovery registration; `None` if the container has no ports, is neither
+    /// running nor restarting, or is unreachable. `owner` is the container that owns the network namespace
+    /// (this one or the one it joined), or `None` if that container has exited.
     pub(crate) fn registration(&self, owner: Option<&Self>) -> Option<Registration> {
         let endpoint = owner.and_then(Self::address);
         let address = endpoint
@@ -151,7 +151,7 @@ impl Container {
 
     fn state_since(&self) -> i64 {
         let run = &self.run;
-        // State changes are not published during damping.
+        // While flap damping is active, state changes are not published, so report when the damping began.
         if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
             return damped.since;
         }

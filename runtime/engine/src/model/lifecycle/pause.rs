@@ -16,7 +16,7 @@ pub(super) enum PauseState {
 }
 
 impl Lifecycle {
-    /// Marks an adopted container as frozen.
+    /// Marks the container as paused, for a container found frozen at engine startup.
     pub(crate) fn frozen(mut self) -> Self {
         self.pause_state = PauseState::Frozen;
         self
@@ -63,7 +63,8 @@ impl Lifecycle {
 
     pub(super) fn on_freeze_finished(&mut self, ticket: Ticket, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Freezing(ticket) {
-            // The container has exited and the request was already completed. Undo a late freeze that hit the next run.
+            // The container exited during the freeze, and the pause request has already been answered. If the
+            // delayed freeze paused the container's next run, undo it.
             if done && matches!(self.phase, Phase::Starting | Phase::Running) {
                 effects.push(Effect::Thaw(None));
             }
@@ -199,7 +200,7 @@ mod tests {
         let late = |done| Input::Froze { ticket: 1, done };
         assert_eq!(lifecycle.step(late(false)), []);
         assert!(!lifecycle.is_frozen());
-        // The late freeze hit the next run.
+        // The delayed freeze completes after the container has restarted, so the new run must be thawed.
         for input in [Input::Cleaned, Input::Start(2), Input::Launched] {
             lifecycle.step(input);
         }

@@ -248,7 +248,7 @@ fn force_removes_a_running_container() {
     );
 }
 
-/// For any order of requests and events, every ticket is completed exactly once.
+/// For any order of requests and events, every request (ticket) gets exactly one reply.
 #[test]
 fn every_ticket_is_completed_once() {
     for seed in 0..2000u64 {
@@ -291,7 +291,7 @@ fn every_ticket_is_completed_once() {
                 open.insert(ticket);
             }
             completions.extend(apply(&mut lifecycle, input, &mut open));
-            // A removed container gets no more inputs, so no ticket may be open.
+            // A removed container gets no more inputs, so all its requests must have been answered by now.
             assert!(
                 lifecycle.phase() != Phase::Gone || open.is_empty(),
                 "seed {seed}: {open:?}"
@@ -339,7 +339,7 @@ fn is_request(input: &Input) -> bool {
     }
 }
 
-/// The next host event in the current phase.
+/// The event that the host would report next in the current lifecycle phase, such as `Launched` while starting.
 fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
     match lifecycle.phase() {
         Phase::Starting if succeeds => Input::Launched,
@@ -441,7 +441,7 @@ fn kill_between_runs_cancels_restarts() {
         &[Effect::CancelRestart, success_effect(2)],
     );
     assert_effects(&mut lifecycle, Input::RestartDue(1), &[]);
-    // The next launch is already in progress.
+    // The kill arrives while the container is already being restarted.
     let mut lifecycle = exited();
     lifecycle.step(Input::Cleaned);
     lifecycle.step(Input::RestartDue(1));
@@ -460,14 +460,14 @@ fn failed_start_is_retried_unless_manual() {
     let mut lifecycle = Lifecycle::idle(false).with_policy(Policy::Always, 0);
     lifecycle.step(Input::Start(1));
     assert_effects(&mut lifecycle, Input::LaunchFailed, &[failed(1)]);
-    // A policy start at engine startup.
+    // A failed start is retried if the restart policy triggered it at engine startup.
     lifecycle.step(Input::StartByPolicy(2));
     assert_effects(&mut lifecycle, Input::LaunchFailed, &[wait(1, 100), failed(2)]);
     lifecycle.step(Input::RestartDue(1));
     assert_effects(&mut lifecycle, Input::LaunchFailed, &[wait(2, 200)]);
     lifecycle.step(Input::RestartDue(2));
     lifecycle.step(Input::Launched);
-    // A restart of a running container.
+    // A failed start is retried if it was part of restarting a running container.
     let restart = Input::Restart {
         ticket: 3,
         signal: TERM,

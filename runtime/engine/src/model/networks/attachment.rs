@@ -14,7 +14,8 @@ const MAX_ALIASES: usize = 64;
 /// Length limit of a DNS name.
 const MAX_NAME_BYTES: usize = 253;
 
-/// Prefix of endpoint options that have an effect in Docker, so they are rejected instead of ignored.
+/// Prefix of Docker's endpoint driver options. Berth does not implement them and rejects them, because
+/// ignoring them would silently differ from Docker.
 const ENDPOINT_OPTION_PREFIX: &str = "com.docker.network.endpoint.";
 
 /// Rewrites IDs of the `host` and `none` networks in a request to their names.
@@ -121,11 +122,11 @@ impl TargetAlias {
         Self::parse(link, &|name| id_of(name).or_else(|| Some(name.to_owned())))
     }
 
-    /// `NAME:ALIAS`, or a name alone.
+    /// Parses a link of the form `NAME:ALIAS` or `NAME`.
     pub(crate) fn parse(link: &str, id_of: &dyn Fn(&str) -> Option<String>) -> Result<Self, NetworkFailure> {
         let (name, alias) = link.split_once(':').unwrap_or((link, link));
         let name = name.strip_prefix('/').unwrap_or(name);
-        // An inspect writes `/db:/web/db`.
+        // Also accept the form shown by `docker inspect`, `/db:/web/db`, where the alias is the last path component.
         let alias = alias.rsplit('/').next().unwrap_or(alias);
         if name.is_empty() || !is_valid_name(alias) {
             return Err(NetworkFailure::Invalid {

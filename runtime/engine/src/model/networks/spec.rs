@@ -13,7 +13,7 @@ use crate::model::network_failure::NetworkFailure;
 #[derive(Debug)]
 pub(crate) struct NetworkSpec {
     pub(crate) request: NetworkCreate,
-    /// Random if `None`.
+    /// The network ID; random if `None`.
     pub(crate) id: Option<String>,
     /// Subnets of the host's interfaces and routes.
     pub(crate) used: Vec<(Ipv4Addr, u8)>,

@@ -4,7 +4,7 @@ use super::{Host, Process, TICKS_PER_SECOND};
 
 const DAY: u64 = 86_400;
 
-/// Limit on requested columns; more than there are distinct ones.
+/// Maximum number of columns in `ps -o`. It exceeds the number of supported columns.
 const MAX_COLUMNS: usize = 64;
 
 /// Invalid `ps` arguments.
@@ -34,14 +34,14 @@ enum Field {
     State,
     StatFlags,
     Terminal,
-    /// `hh:mm:ss`
+    /// Cumulative CPU time as `hh:mm:ss`.
     Time,
-    /// `m:ss`
+    /// Cumulative CPU time as `m:ss`.
     ShortTime,
     Elapsed,
     ElapsedSeconds,
     Started,
-    /// Whole percent of a CPU.
+    /// CPU usage as an integer percentage (the `C` column).
     Load,
     Percent,
     MemoryPercent,

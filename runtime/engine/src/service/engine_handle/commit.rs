@@ -19,7 +19,7 @@ pub struct Commit {
     pub name: Option<String>,
     /// A JSON `Config` that is merged over the container's.
     pub config: Value,
-    /// Instructions, as in a Dockerfile.
+    /// Dockerfile instructions to apply to the new image's configuration (`--change`).
     pub changes: Vec<String>,
     /// The commit message.
     pub comment: String,

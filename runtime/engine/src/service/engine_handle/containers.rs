@@ -79,7 +79,7 @@ impl Containers<'_> {
         request: CreateRequest,
     ) -> Result<Created, Failure> {
         check_bind_sources(&request).await?;
-        // A link may be to a service that runs elsewhere.
+        // A link may name a service on another host, so wait for the service list to load.
         if has_links(&request) {
             self.0.actions.shared.service_links.wait_until_loaded().await;
         }
@@ -109,7 +109,7 @@ impl Containers<'_> {
                     drop(self.change(&created.id, removal).await);
                     return Err(refusal);
                 }
-                // The start will create the directory or report the error.
+                // Not fatal: starting the container will create its working directory or report the error.
                 Err(error) => tracing::debug!(container = created.id, %error, "no working directory yet"),
                 Ok(()) => {}
             }

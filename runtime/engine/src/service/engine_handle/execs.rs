@@ -42,7 +42,7 @@ impl Execs<'_> {
         self.0.handle.find_exec(id).await
     }
 
-    /// Claims an exec for launch.
+    /// Marks an exec as started, so that only this caller can launch it.
     ///
     /// # Errors
     /// If it was already started or the container is not running.
@@ -82,7 +82,7 @@ impl ClaimedExec {
     /// create request.
     ///
     /// # Errors
-    /// If the keeper rejects the attach; the exec is then marked as failed.
+    /// If the keeper (container shim) rejects the attach; the exec is then marked as failed.
     pub async fn attach(&self, raw: bool) -> Result<Attached, Failure> {
         let exec = &self.pending.handle.exec;
         let config = &exec.config;

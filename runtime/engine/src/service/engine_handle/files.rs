@@ -16,7 +16,7 @@ use crate::host::transfers::{StallPolicy, TransferSlots};
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
 
-/// How long to wait for the exit event of a vanished process before the file access fails.
+/// When a file operation finds the container's process gone, how long it waits for the exit event before it fails.
 const EXIT_EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Access to a container's files. While it is held, the container cannot be started or removed.
@@ -83,7 +83,7 @@ impl Files {
         &self.held.container
     }
 
-    /// The stall policy for a transfer of these files.
+    /// The policy for aborting a stalled transfer of this container's files.
     #[must_use]
     pub fn stall_policy(&self, slots: &TransferSlots) -> StallPolicy {
         slots.stall_policy_with(Arc::downgrade(&self.held.view))

@@ -21,7 +21,7 @@ use crate::model::error::Failure;
 use crate::model::image_names::ImageNames;
 use crate::model::names::SHORT_ID_LEN;
 
-/// Prune selects only untagged or unused images, so it can ignore conflicts.
+/// Removal options for prune. Forcing is safe, because prune selects only untagged or unused images.
 const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
     force: true,
     keep_parents: true,
@@ -225,8 +225,9 @@ impl Images<'_> {
         Ok(())
     }
 
-    /// Removes the candidates that no container uses. They must be selected under the lock, or one might have
-    /// been tagged since. Returns the removals and the bytes reclaimed.
+    /// Removes the candidate images that no container uses. The caller must select them while holding the
+    /// removal lock, or an image could be tagged in between. Returns the removed items and the bytes
+    /// reclaimed.
     async fn remove_unused(
         self,
         guard: RwLockWriteGuard<'_, ()>,
@@ -335,7 +336,7 @@ fn cache_row(cached: BuildCacheEntry) -> DiskCache {
         in_use: cached.in_use,
         shared: false,
         size: i64::try_from(cached.size).unwrap_or(i64::MAX),
-        // The creation time is not recorded.
+        // A cache entry's creation time is not recorded, so report its last use instead.
         created_at: used.clone(),
         last_used_at: used,
         usage_count: 1,

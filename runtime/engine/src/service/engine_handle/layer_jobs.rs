@@ -19,7 +19,7 @@ const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 /// Limit on concurrent unpacking, regardless of CPU count.
 const MAX_CONCURRENT_UNPACKS: usize = 8;
 
-/// Chunks buffered between the network and the disk.
+/// Maximum number of downloaded chunks waiting to be written to disk.
 const MAX_BUFFERED_CHUNKS: usize = 16;
 
 /// Progress of a layer pull.
@@ -31,7 +31,7 @@ pub enum LayerStage {
     Downloading(u64, u64),
     /// Downloaded and being unpacked.
     Extracting(u64),
-    /// Complete.
+    /// The layer has been downloaded and unpacked.
     Done,
     /// Failed with this message.
     Failed(String),
@@ -197,8 +197,8 @@ impl LayerDownloadTask {
                 .with_images_low_priority(move |images| images.ingest_layer(&layer, reader, &path));
             taken.await
         };
-        // Report whichever fails first. A broken download also fails the unpacking, but its data is still
-        // valid, so poll the download first.
+        // Report whichever of download and unpack fails first. Poll the download first: an interrupted
+        // download also fails the unpack, whose error would make the valid partial data look corrupt.
         tokio::pin!(fetching, unpacking);
         tokio::select! {
             biased;

@@ -38,7 +38,7 @@ impl Networks<'_> {
         self.create_with_id(None, request).await
     }
 
-    /// Like `create`, with the network's ID from another host (64 hexadecimal digits).
+    /// Like `create`, but reuses the ID (64 hexadecimal digits) that the network has on another host.
     ///
     /// # Errors
     /// As `create`, or if the ID is taken.
@@ -96,7 +96,7 @@ impl Networks<'_> {
     /// # Errors
     /// If the engine is shutting down.
     pub async fn prune(self, should_prune: impl Fn(&Network) -> bool + Send) -> Result<Vec<String>, Failure> {
-        // Stopped containers count as users too.
+        // A network that only stopped containers are attached to still counts as in use.
         let containers = self.0.handle.list().await?;
         let is_referenced = |network: &Network| {
             let mut attachments = containers.iter().flat_map(|container| &container.attachments);

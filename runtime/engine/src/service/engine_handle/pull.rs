@@ -19,9 +19,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The parameters of a pull.
 #[derive(Debug, Clone, Default)]
 pub struct PullRequest {
-    /// A name, with a tag, a digest or neither.
+    /// The image to pull, optionally with a tag or digest.
     pub reference: String,
-    /// All tags of the repository.
+    /// Whether to pull all tags of the repository.
     pub all_tags: bool,
     /// A platform such as `linux/amd64`; if set, it must be this host's.
     pub platform: String,
@@ -47,14 +47,14 @@ pub enum PullEvent {
     Digest(String),
     /// The pull is complete.
     Done {
-        /// The name.
+        /// The pulled image's name.
         name: String,
         /// The name now points to a different image than before.
         is_new: bool,
     },
 }
 
-/// Dropping the receiver cancels the pull.
+/// Sends pull progress events. Dropping the receiver cancels the pull.
 type EventSender = mpsc::Sender<PullEvent>;
 
 /// The manifest for this host's architecture: `fetched` itself, or an entry of that index.
@@ -281,7 +281,7 @@ async fn forward_layer_progress(digest: &str, job: &LayerJob, events: &EventSend
     }
 }
 
-/// Only images for this machine run here.
+/// Rejects a requested platform that differs from this host's.
 fn check_platform(platform: &str) -> Result<(), Failure> {
     if is_host_platform(platform) {
         return Ok(());

@@ -17,7 +17,7 @@ use crate::model::error::Failure;
 
 const MAX_CONCURRENT_UPLOADS: usize = 3;
 
-/// Repositories tried for a cross-repository blob mount before a layer is uploaded.
+/// Maximum number of repositories tried for a cross-repository blob mount before a layer is uploaded.
 const MAX_MOUNT_SOURCES: usize = 3;
 
 /// Bytes per disk read.
@@ -47,7 +47,7 @@ pub enum PushEvent {
     Pushed(String, UploadOutcome),
     /// The tag now points to the image in the registry.
     Done {
-        /// The tag.
+        /// The tag that was pushed.
         tag: String,
         /// The manifest's descriptor.
         manifest: Descriptor,

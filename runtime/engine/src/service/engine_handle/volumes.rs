@@ -91,7 +91,8 @@ impl Volumes<'_> {
     /// # Errors
     /// If the engine is shutting down.
     pub async fn prune(self, should_prune: impl Fn(&Volume) -> bool + Send) -> Result<(Vec<String>, u64), Failure> {
-        // Only rename under the lock; the files are deleted after it is released.
+        // While holding the lock, only rename the volumes' directories; their files are deleted after the
+        // lock is released.
         let guard = self.0.removal_lock.write().await;
         let used = self.containers_by_volume().await?;
         let mut candidates = self.list();

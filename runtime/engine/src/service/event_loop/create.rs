@@ -65,7 +65,8 @@ impl EventLoop {
             self.clear_stale_directory(&id)?;
         }
         self.records.try_save(&container)?;
-        // Create volumes after the record, or a crash would leak the anonymous ones.
+        // Save the container's record before creating its volumes; otherwise a crash in between would leak
+        // anonymous volumes.
         if let Err(failure) = self.create_volumes(&container.spec) {
             self.remove_anonymous_volumes(&container);
             let saved = self.records.remove(&id);
@@ -82,8 +83,9 @@ impl EventLoop {
         })
     }
 
-    /// A container that is moved away and back keeps its ID. Rename its old directory, which the next engine
-    /// would mistake for an unfinished removal.
+    /// Clears a leftover directory of an earlier container with the same ID, as when a container moves to
+    /// another host and back. A restarted engine would mistake that directory for an unfinished removal of
+    /// the new container.
     fn clear_stale_directory(&self, id: &str) -> Result<(), Failure> {
         let renamed = self.actions.shared.directories.free_id(id)?;
         if let Some(name) = renamed {

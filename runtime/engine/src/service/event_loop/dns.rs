@@ -19,13 +19,14 @@ pub(crate) struct DnsState {
     is_enabled: bool,
     /// The networks' change counter at the last update.
     networks: u64,
-    /// Keyed by container ID.
+    /// The published DNS entries, keyed by container ID.
     published: BTreeMap<String, PublishedNames>,
     /// Containers with links, which must be rechecked because their targets may change.
     linked: BTreeSet<String>,
 }
 
-/// A container's table entry and its source record. If the pointer is the same, the container has not changed.
+/// A container's DNS entry and the container record it was built from. Comparing the record's pointer shows
+/// whether the container has changed.
 #[derive(Debug)]
 struct PublishedNames {
     source: Weak<Container>,
@@ -127,7 +128,8 @@ impl DnsState {
 }
 
 impl PublishedNames {
-    /// Never true with links, since their targets may have changed.
+    /// Whether the published DNS entry is up to date. Always false for a container with links, since their
+    /// targets may have changed.
     fn is_current(&self, container: &Arc<Container>) -> bool {
         std::ptr::eq(self.source.as_ptr(), Arc::as_ptr(container)) && !has_links(container)
     }
@@ -171,7 +173,7 @@ impl DnsSources<'_> {
                 .filter(|address| address.network == network)
                 .flat_map(Address::ip_addresses)
                 .collect();
-            // A local container created since takes precedence over the remote service.
+            // Use the linked remote service only if no local container of that name has been created in the meantime.
             if target_ips.is_empty() {
                 let service = link.service.iter();
                 target_ips.extend(service.map(|service| IpAddr::V4(service.address)));

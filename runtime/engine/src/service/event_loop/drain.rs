@@ -8,8 +8,8 @@ use crate::model::registration::Registration;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    /// Wraps a stop or restart in `Drain` if needed. A restart stays registered unless a drain time is set,
-    /// in which case new connections would be cut off.
+    /// Wraps a stop or restart in `Drain` if the container must leave service discovery first. For a restart
+    /// this happens only if a drain time is set, since connections opened during the drain would be cut off.
     pub(super) fn with_drain(&self, id: &str, request: Input) -> Input {
         let stops = matches!(request, Input::Stop { .. });
         if !stops && !matches!(request, Input::Restart { .. }) {

@@ -6,14 +6,14 @@ use std::ops::Deref;
 
 use super::Entry;
 
-/// Dereferences to a map keyed by container ID.
+/// The in-memory container table. Dereferences to a map keyed by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct ContainerTable {
     all: BTreeMap<String, Entry>,
     dirty: DirtyIds,
 }
 
-/// IDs of mutably borrowed entries, with one set per consumer.
+/// IDs of the containers that may have changed, tracked separately for DNS and for service discovery.
 #[derive(Debug, Default)]
 struct DirtyIds {
     names: BTreeSet<String>,

@@ -102,7 +102,7 @@ impl EventLoop {
         }
     }
 
-    /// Handles an exit report whose ID is not a container's.
+    /// Handles the exit of an exec process. Called for every exit whose ID does not belong to a container.
     pub(super) fn exec_exited(&mut self, id: &str, exit_code: i64) {
         self.actions.discard_exit_status(id);
         let Some(exec) = self.execs.record_exit(id, exit_code) else {

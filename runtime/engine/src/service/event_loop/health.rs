@@ -29,7 +29,7 @@ impl EventLoop {
         self.actions.arm_probe(id, entry.probe_generation, delay);
     }
 
-    /// Schedules probes for adopted containers.
+    /// Schedules health probes for the containers found running at engine startup.
     pub(super) fn schedule_all_probes(&mut self) {
         let runs = |id: &&String| self.containers[*id].lifecycle.phase() == Phase::Running;
         let running: Vec<String> = self.containers.keys().filter(runs).cloned().collect();
@@ -150,7 +150,7 @@ impl EventLoop {
         self.schedule_probe(id);
     }
 
-    /// Records a health change and starts a hold-down if the container is flapping.
+    /// Records a health change and, if the container is flapping, temporarily removes it from service discovery.
     fn damp_health_flapping(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         let Some(hold_down) = entry.and_then(|entry| entry.damping.record_change(Instant::now())) else {
@@ -169,8 +169,8 @@ impl EventLoop {
         });
     }
 
-    /// Records an exit followed by a policy restart. A crash-looping container is suppressed until a run
-    /// lasts long enough.
+    /// Records an exit that triggers the restart policy. A crash-looping container is kept out of service
+    /// discovery until it stays up long enough.
     pub(super) fn damp_crash_loop(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.record_change(Instant::now())) {
@@ -178,7 +178,8 @@ impl EventLoop {
         }
     }
 
-    /// Restarts the minimum uptime timer for a new run.
+    /// On each start of a crash-looping container, restarts the timer for the uptime it needs to return to
+    /// service discovery.
     pub(super) fn restart_uptime_timer(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.restart_timer(Instant::now())) {

@@ -82,7 +82,8 @@ impl LinkTargets<'_> {
         if link.service.is_some() { Ok(link) } else { Err(missing) }
     }
 
-    /// Points a link at a service if no local container matches. `services` has those of the container's other links.
+    /// Points a link at a remote service if no local container matches. `services` holds the services that
+    /// the container's other links already use.
     pub(super) fn add_service(
         &self,
         link: &mut TargetAlias,
@@ -110,7 +111,7 @@ impl LinkTargets<'_> {
         for link in container.links.iter().chain(named) {
             let ports = link.service.iter();
             for port in ports.flat_map(|service| self.service_ports(link, service)) {
-                // One service may have several names.
+                // Avoid duplicate ports: one service may be linked under several aliases.
                 if !linked.services.contains(&port) {
                     linked.services.push(port);
                 }
@@ -195,7 +196,8 @@ impl EventLoop {
         }
         self.try_update(&id, |container| {
             container.links.retain(|link| link.alias != alias);
-            // The list has the name that the container had at its creation.
+            // Match by alias only: `HostConfig.Links` contains the container's name at creation, and it may
+            // have been renamed since.
             let suffix = format!("/{alias}");
             for list in container.host_config.links.iter_mut() {
                 list.retain(|link| !link.ends_with(&suffix));

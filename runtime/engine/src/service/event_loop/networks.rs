@@ -20,7 +20,7 @@ use crate::model::networks::{
 
 const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 
-/// Retries with another subnet if the allocated one turns out to be in use.
+/// How many times network creation retries with another subnet if the allocated one turns out to be in use.
 const SUBNET_TRIES: u32 = 8;
 
 impl EventLoop {
@@ -123,7 +123,7 @@ impl EventLoop {
             Ok(network) => network,
             Err(failure) => return drop(reply.send(Err(failure))),
         };
-        // Save the record first, so that the next engine finishes the creation after a crash.
+        // Save the network's record first, so that after a crash the restarted engine finishes creating it.
         if let Err(error) = self.records.save_network(&network) {
             return drop(reply.send(Err(error.into())));
         }
@@ -185,7 +185,8 @@ impl EventLoop {
     }
 
     fn network_removed(&mut self, id: &str) {
-        // The bridge is already gone, so if the disk is full the deletion stays pending.
+        // The bridge is already gone, so carry on even if the record cannot be deleted (full disk); its
+        // deletion stays pending.
         if let Err(error) = self.records.remove_network(id) {
             tracing::error!(network = id, %error, "the record of a removed network could not be removed");
         }

@@ -14,7 +14,7 @@ use crate::model::registration::Registration;
 /// Maximum length of a `--network container:` chain to follow.
 const MAX_NETWORK_CHAIN: usize = 16;
 
-/// Publishing state that is not stored in the container entries.
+/// Engine-wide bookkeeping for publishing service discovery registrations.
 #[derive(Debug, Default)]
 pub(crate) struct RegistrationTracker {
     /// Containers that share another container's network namespace.
@@ -31,7 +31,8 @@ impl RegistrationTracker {
 }
 
 impl EventLoop {
-    /// Publishes the current state to the announcer and the resolvers, examining only dirty containers.
+    /// Publishes the containers' state to service discovery and the DNS resolvers, examining only containers
+    /// that may have changed.
     pub(crate) fn publish_registrations(&mut self) {
         self.publish_names();
         let mut dirty = self.containers.take_dirty_for_registrations();
@@ -89,7 +90,8 @@ impl EventLoop {
         is_alive.then_some(owner)
     }
 
-    /// Replies to a successful request once it is durable and, if the container is discoverable, registered.
+    /// Replies to a successful request once the change is on disk and, if the container takes part in service
+    /// discovery, its registration is in the store.
     pub(super) fn reply_after_registration(&mut self, container: &str, reply: Reply<Outcome>) {
         let entry = self.containers.get(container);
         let discoverable = entry.and_then(|entry| {

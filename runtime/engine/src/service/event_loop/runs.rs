@@ -34,8 +34,9 @@ impl EventLoop {
             .start_log_forwarding(&entry.container, entry.run.subscribe());
     }
 
-    /// Writes a launch's host changes before they happen, so that they can be undone after a crash; a failed
-    /// write aborts the launch. No fsync is awaited, since a power loss leaves nothing to undo.
+    /// Records a starting container's host setup steps before they run, so that they can be undone after a
+    /// crash. A failed write aborts the start. Does not wait for an fsync, since after a power loss there is
+    /// nothing to undo.
     pub(super) fn persist_launch_plan(
         &mut self,
         id: &str,
@@ -69,7 +70,8 @@ impl EventLoop {
             entry.retained_registration = None;
         }
         let restart_count = self.with_restart_state(id, |restarts| restarts.count());
-        // No fsync needed: the next engine asks the keeper, and without one treats a launching container as started.
+        // No fsync is needed: a restarted engine gets the state from the keeper (container shim) or, if the
+        // keeper is gone, assumes that a container recorded as launching did start.
         self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
             container.run.restart_count = restart_count;
@@ -172,11 +174,12 @@ impl EventLoop {
         self.step(id, lifecycle::Input::Exited);
     }
 
-    /// Keeps the container's registration while it restarts.
+    /// Keeps the container registered in service discovery while it restarts.
     fn retain_registration(&mut self, id: &str) {
         let registration = self.registration(&self.containers[id].container);
         if let Some(entry) = self.containers.get_mut(id) {
-            // Also keep a damped registration, so that it does not churn.
+            // Also keep a registration that flap damping has marked unhealthy, so that it is not deleted and
+            // recreated on every restart.
             let is_damped = entry.container.run.damped.is_some();
             entry.retained_registration = registration.filter(|found| is_damped || found.is_found()).map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
@@ -202,7 +205,7 @@ impl EventLoop {
         self.step(id, lifecycle::Input::Stuck);
     }
 
-    /// Drops the retained registration of a container whose restart takes too long.
+    /// Removes a container from service discovery because its restart is taking too long.
     pub(super) fn expire_retained_registration(&mut self, id: &str, exits: u64) {
         if let Some(entry) = self.containers.get_mut(id)
             && entry.run.borrow().exits == exits
@@ -219,7 +222,8 @@ impl EventLoop {
         let container = Arc::clone(&entry.container);
         self.emit_network_events(&container, "disconnect");
         self.emit_volume_events(&container, "unmount");
-        // The address is released later, on `Disconnected`.
+        // The container's IP addresses are released later, when `Input::Disconnected` reports that its
+        // interfaces are gone.
         self.update_without_sync(id, |container| {
             container.run.place = None;
             container.run.plan = None;

@@ -58,7 +58,8 @@ impl EventLoop {
         }
     }
 
-    /// Looks up a referenced container, with a distinct error so that clients do not try to pull an image.
+    /// Looks up a container that a create request refers to. Fails with a distinct error, because clients
+    /// take a plain "not found" to mean that the image must be pulled.
     fn referenced_container(&self, reference: &str) -> Result<&Container, Failure> {
         let id = self
             .resolve_container_id(reference)

@@ -36,14 +36,16 @@ impl EventLoop {
         if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
-        // Policy starts check their networks on each attempt instead.
+        // Starts triggered by the restart policy skip this check for missing networks; they check on each
+        // attempt instead.
         if starts
             && change != LifecycleOperation::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
             return self.reject_start(&id, failure, reply);
         }
-        // Reject early: a failed manual start would stop the retries of a fenced container.
+        // Reject a manual start of a fenced container (one that another host may have taken over) here. If it
+        // failed during the launch instead, the automatic retries would stop.
         if starts
             && change != LifecycleOperation::StartByPolicy
             && self.containers[&id].container.run.status == Status::Restarting
@@ -97,8 +99,8 @@ impl EventLoop {
         }
     }
 
-    /// Clears the pending boot start and returns whether it is still wanted, that is, no client has stopped
-    /// the container.
+    /// Dequeues a container that was to be started at engine startup. Returns true if it was queued and no
+    /// client has stopped it since.
     fn take_pending_autostart(&mut self, id: &str) -> bool {
         let entry = self.containers.get_mut(id);
         entry.is_some_and(|entry| {
@@ -106,7 +108,7 @@ impl EventLoop {
         })
     }
 
-    /// Cancels a container's pending boot start because a client stopped it.
+    /// Cancels a container's automatic start at engine startup, because a client stopped it.
     fn cancel_start(&mut self, id: &str) {
         self.with_restart_state(id, RestartState::mark_manually_stopped);
         self.cancel_restart(id);
@@ -115,7 +117,8 @@ impl EventLoop {
         }
     }
 
-    /// Removes a container with its anonymous volumes; the flag is restored if the removal is rejected.
+    /// Removes a container with its anonymous volumes. If the removal is rejected, `drops_volumes` reverts to
+    /// its previous value.
     fn remove_with_volumes(&mut self, id: &str, ticket: Ticket, input: lifecycle::Input) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -190,7 +193,8 @@ impl EventLoop {
                     container.run.drops_volumes = drops_volumes;
                 });
                 if drops_volumes {
-                    // Persist the flag: the tombstone directory does not record whether volumes are removed too.
+                    // Persist that anonymous volumes must be removed too: after a crash, the container's
+                    // renamed (tombstone) directory alone would not show that.
                     let saved = self.update(id, |_| {});
                     self.log_unsaved(id, saved);
                 }
@@ -198,7 +202,7 @@ impl EventLoop {
             }
             Effect::Outcome(ticket, outcome) => self.complete_request(&container, ticket, outcome),
             Effect::Emit(LifecycleEvent::Started) => {
-                // A client started the container first, so cancel its boot start.
+                // If a client started the container before engine startup got to it, cancel the queued automatic start.
                 if self.take_pending_autostart(id)
                     && let Some(gate) = &self.actions.shared.gate
                 {

@@ -19,12 +19,12 @@ pub(super) fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join("records")
 }
 
-/// The ballast file that reserved space for a full disk.
+/// Path of the placeholder file with which version 1 reserved disk space, to be freed when the disk filled up.
 fn reserve_file_path(data_dir: &Path) -> PathBuf {
     data_dir.join("reserve")
 }
 
-/// All records.
+/// Reads all records from the version 1 sled database.
 pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
     let directory = directory(data_dir);
     if !directory.exists() {

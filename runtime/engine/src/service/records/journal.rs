@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::line::{Entry, Key, Kind, Line};
 use crate::model::error::RecordError;
 
-/// The names of the files.
+/// Names of the two journal files, which are used alternately.
 const FILE_NAMES: [&str; 2] = ["a", "b"];
 
 /// Initial size of each file in bytes, enough for about 100 containers. Both grow when live records fill half of one.
@@ -21,7 +21,7 @@ const CAPACITY: u64 = 2 * 1024 * 1024;
 /// Chunk size for writing zeros.
 const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
 
-/// Owner-only, since environment variables may contain secrets.
+/// Journal file mode: owner-only, since containers' environment variables may contain secrets.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -35,7 +35,7 @@ struct LineSpan {
     length: u64,
 }
 
-/// The journal.
+/// An append-only log of container and network records, stored in two alternating files.
 #[derive(Debug)]
 pub(super) struct Journal {
     directory: PathBuf,
@@ -64,7 +64,7 @@ struct FileContents {
     documents: Documents,
     /// The highest durable offset recorded in any line.
     synced: u64,
-    /// Bytes of valid lines before `synced`.
+    /// Total bytes of valid lines in the fsynced part of the file, used to detect corruption.
     valid_bytes: u64,
 }
 
@@ -84,7 +84,8 @@ impl Journal {
                 "the records of containers are damaged: some recent changes may be lost"
             );
         }
-        // Without a line written after compaction, the newer file may be incomplete; the older one is complete.
+        // The newer file is known to be complete only if it has a line written after compaction finished.
+        // Otherwise rely on the older file.
         let is_complete = newer.synced > 0;
         let complete_file = if is_complete { newest } else { 1 - newest };
         let mut documents = older.documents;
@@ -108,7 +109,7 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Whether there is a record.
+    /// Whether a record with this key exists.
     pub(super) fn has(&self, key: &Key) -> bool {
         match self.unsynced.get(key) {
             Some(document) => document.is_some(),
@@ -139,7 +140,7 @@ impl Journal {
         read().map_err(journal_error("reading", &self.path()))
     }
 
-    /// Writes a change that may be rejected: on failure it is rolled back.
+    /// Writes a record. Unlike with `write`, a failed write is rolled back instead of retried later.
     pub(super) fn try_write(&mut self, key: Key, document: Vec<u8>) -> Result<(), RecordError> {
         self.ensure_capacity(&key, document.len() as u64)?;
         let before = self.unsynced.get(&key).cloned();
@@ -250,8 +251,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Keeps headroom for writes that cannot be rejected: new records may fill half of a file, and updates
-    /// three quarters.
+    /// Grows the journal if needed, to keep space for changes that must be saved even on a full disk: new
+    /// records may fill at most half of a file, and updates three quarters.
     fn ensure_capacity(&mut self, key: &Key, length: u64) -> Result<(), RecordError> {
         let used = self.index.values().map(|span| span.length).sum::<u64>() + length;
         let half = self.capacity / 2;
@@ -367,7 +368,8 @@ fn read(file: &File) -> io::Result<FileContents> {
     Ok(found)
 }
 
-/// [`CAPACITY`], or less through a hidden setting for tests, which start a thousand engines.
+/// Initial size of a journal file: [`CAPACITY`], unless `BERTH_TEST_JOURNAL_BYTES` lowers it for the test
+/// suite, which starts a thousand engines.
 fn initial_capacity() -> u64 {
     let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
     let setting = setting.and_then(|bytes| bytes.parse::<u64>().ok());

@@ -80,7 +80,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
     });
 }
 
-/// `systemctl restart nftables` starts with `flush ruleset`.
+/// Simulates `systemctl restart nftables`, which runs `flush ruleset` and so deletes Berth's rules.
 #[test]
 fn rules_are_restored_after_flush_ruleset() {
     in_host_netns(|| {
@@ -101,7 +101,7 @@ fn rules_are_restored_after_flush_ruleset() {
         assert!(!nft::is_intact(TABLE, &networks).unwrap());
         ports.unpublish(&[PublishedRange::from(port(8001))]).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
-        // Restore the guard tables as a restarted engine would.
+        // Restore the nftables tables that restrict IP forwarding, as a restarted engine would.
         let kept = nft::ForwardingGuards::load_saved(dir.path());
         assert_eq!(kept, guards);
         kept.restore().unwrap();

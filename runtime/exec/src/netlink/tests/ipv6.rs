@@ -192,7 +192,8 @@ fn ipv6_udp_port_moves_after_conntrack_flush() {
             client.send_to(b"hello", (address_in(SUBNET, 1), 5300)).unwrap();
             assert_eq!(receiver.recv(&mut buffer).unwrap(), 5);
             nft::unpublish(TABLE, &[port]).unwrap();
-            // Otherwise the second iteration's datagram would match the first one's conntrack entry.
+            // Flush conntrack, or the next iteration's datagram would match this iteration's entry and go to
+            // the old container.
             flush_flows(address_in(SUBNET, last).into()).unwrap();
         }
     });

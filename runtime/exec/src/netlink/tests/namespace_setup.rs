@@ -11,7 +11,7 @@ use super::{bridge, connect, endpoint, in_host_netns, interfaces, loopback_only_
 use crate::published_ports::PublishedPorts;
 use crate::{PendingNetwork, host, rollback};
 
-/// Enough to cause contention on the kernel's RTNL lock.
+/// Number of network namespaces created in parallel: enough to cause contention on the kernel's RTNL lock.
 const CONCURRENT_NAMESPACES: u8 = 40;
 
 /// A placeholder: these tests publish no ports.
@@ -195,7 +195,8 @@ fn creates_namespaces_concurrently() {
     });
 }
 
-/// The previous owner's bridge port still exists when the address is reused, and the new owner sends no packets first.
+/// Packets must reach the new container that reuses an address, even if the previous container's bridge port
+/// still exists and the new one has sent nothing yet.
 #[test]
 fn reused_address_reaches_new_container() {
     in_host_netns(|| {

@@ -49,7 +49,7 @@ async fn password_verifies_only_against_its_own_hash() {
     assert!(hash.starts_with("$2") && hash.len() == 60);
     for (password, hash, expected) in [
         ("pw", Some(&hash), true),
-        // A cache hit.
+        // Checking the same password again hits the cache of verified credentials.
         ("pw", Some(&hash), true),
         ("pw", Some(&other), false),
         ("PW", Some(&hash), false),

@@ -146,7 +146,7 @@ fn corruption_in_older_segment_is_reported_with_offset() {
     });
     let intact = fs::read(scratch.segment(1)).unwrap();
     let used = 4096 - intact.iter().rev().take_while(|byte| **byte == 0).count();
-    // The seal record's last field, the term, is all zeros.
+    // The record that seals the segment ends in zero bytes (its term field), so round the used length up.
     let used = used.next_multiple_of(8);
     for offset in 0..used {
         let mut bytes = intact.clone();

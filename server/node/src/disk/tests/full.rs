@@ -60,7 +60,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
         persist(&mut disk, entries(last..=last, 1));
     }
     wait_until("disk reported full", || !free_space.is_available());
-    // Reserve space remains for renewals.
+    // The WAL still has reserve space for TTL renewals.
     assert!(disk.has_reserve());
     while disk.has_reserve() {
         last += 1;

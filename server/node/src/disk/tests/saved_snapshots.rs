@@ -64,7 +64,8 @@ fn snapshot_is_recovered_with_later_entries() {
 fn large_and_empty_snapshots_are_recovered() {
     let scratch = Scratch::new();
     let mut large = store_with_keys(2000);
-    // Together with their events, these values make the snapshot too large to verify by restoring it.
+    // Each value is also stored in the v2 event history, which makes the snapshot too large to be verified by
+    // restoring it.
     for number in 0..5 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -82,7 +83,7 @@ fn large_and_empty_snapshots_are_recovered() {
 fn very_large_state_uses_file_format_without_v3() {
     let scratch = Scratch::new();
     let mut large = Store::new();
-    // Each value is stored twice: under its key and in its event.
+    // Each value is stored twice: under its key and in the v2 event history.
     for number in 0..33 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -278,7 +279,7 @@ fn received_snapshot_supersedes_earlier_log() {
     assert_eq!(recovered.entries, entries(101..=103, 3));
     assert_eq!(recovered.hard_state, hard_state(3, 2, 100));
 
-    // The earlier log cannot substitute for a received snapshot.
+    // If a snapshot received from the leader is corrupt, opening fails: the older local log cannot rebuild that state.
     corrupt_database(&scratch, 100);
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
@@ -372,8 +373,9 @@ fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
     check_snapshot(&scratch.open().recovered, 100);
 }
 
-/// Installs received snapshots of various sizes, so that recovery cannot fall back to the log. sled rewrites
-/// about one in eight when reading them.
+/// Runs `check` on snapshots of many sizes, because sled rewrites only about one database in eight when
+/// reading it. Each is installed as if received from the leader, so that recovery cannot fall back to the
+/// log.
 fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
     for keys in (20..70).step_by(2) {
         let (scratch, mut state) = (Scratch::new(), store_with_keys(20 + keys));

@@ -18,13 +18,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Request body size limit, enough for a few thousand patterns. Larger bodies get a 413.
+/// Request body size limit, enough for a role with a few thousand key patterns. Larger bodies get a 413.
 const MAX_BODY_BYTES: usize = 256 << 10;
 
 /// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The list repeats a role for each of its users, so the limit on stored users and roles does not bound it.
+/// Size limit for the user list response. That response repeats a role's permissions for every user who has
+/// it, so it can be far larger than the stored users and roles.
 const MAX_USER_LIST_BYTES: usize = 16 << 20;
 
 const USERS_PATH: &[u8] = b"/v2/auth/users";
@@ -115,7 +116,8 @@ where
     let Some(account) = request.extensions().get::<Arc<Account>>().cloned() else {
         return error_response(app, RouteError::NotFound, false);
     };
-    // A read waits for memory before it renders anything. The unused part is released afterwards.
+    // A GET reserves memory for the largest possible response before rendering it. The unused part is
+    // released afterwards.
     let reserved = match *request.method() {
         Method::GET => Some(account.reserve_before_read(MAX_USER_LIST_BYTES).await),
         _ => None,

@@ -46,11 +46,12 @@ pub(crate) struct LockRequest {
     pub(crate) value: Value,
     /// The lock's TTL in seconds; 0 means no expiry.
     pub(crate) ttl: u64,
-    /// How long to wait at most.
+    /// Maximum time to wait for the lock; `None` waits indefinitely.
     pub(crate) timeout: Option<Duration>,
 }
 
-/// TTL of a waiting entry whose lock has no TTL. It is renewed while waiting.
+/// TTL of a waiter's queue entry when the lock was requested without a TTL. The entry is renewed for as long
+/// as the client waits.
 const DEFAULT_WAITER_TTL_SECS: u64 = 60;
 
 /// The result of waiting for a lock.
@@ -127,7 +128,7 @@ impl<'a> Queue<'a> {
         Ok(Queue { handle, directory })
     }
 
-    /// The key of the queue.
+    /// The path of the v2 directory that holds the lock's queue.
     pub(crate) fn path(&self) -> &[u8] {
         self.directory.as_bytes()
     }
@@ -351,7 +352,7 @@ fn waiter_ttl(ttl: u64) -> u64 {
     if ttl == 0 { DEFAULT_WAITER_TTL_SECS } else { ttl }
 }
 
-/// One third of the TTL.
+/// How often a waiter renews its queue entry: every third of the TTL.
 fn renewal_interval(ttl: u64) -> Duration {
     // Cap at one hour, so that huge TTLs cannot overflow the clock.
     Duration::from_secs(ttl.min(3 * 3_600)) / 3

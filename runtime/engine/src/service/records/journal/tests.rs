@@ -38,7 +38,7 @@ fn records_survive_restarts_across_generations() {
     let numbers: Vec<&str> = expected.iter().map(|(_, text)| text.trim_matches('x')).collect();
     assert_eq!(numbers, ["695", "696", "698", "699"]);
     for _ in 0..3 {
-        // Killed, without a flush.
+        // Simulate a killed engine: drop the journal without an fsync.
         drop(journal);
         journal = Journal::open(&directory).unwrap();
         assert_eq!(records_as_strings(&journal), expected);
@@ -60,7 +60,7 @@ fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng
 
 #[test]
 fn synced_records_survive_power_loss() {
-    /// Number of power losses, and of changes before and after each sync.
+    /// Number of simulated power losses. `CHANGES` is the number of writes before and after each fsync.
     const POWER_LOSSES: u64 = 60;
     const CHANGES: u32 = 40;
     let temp_dir = tempfile::tempdir().unwrap();
@@ -151,7 +151,8 @@ fn both_files_grow_before_half_of_one_is_in_use() {
         journal.try_write(key(id), vec![b'x'; length]).unwrap();
     }
     assert_eq!(journal.capacity, CAPACITY);
-    // An update may use more of the file than a new record.
+    // Updating an existing record does not grow the files yet, because updates have a higher fill threshold
+    // than new records.
     journal.try_write(key(0), vec![b'y'; length]).unwrap();
     assert_eq!(journal.capacity, CAPACITY);
     journal.try_write(key(2), vec![b'x'; length]).unwrap();
