@@ -372,7 +372,7 @@ fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
     assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));
     assert_eq!(send("GET", "users/user0", json!({})).status, 200);
     let repeated = json!({"user": "u", "password": "p", "roles": vec!["big"; 5_000]});
-    assert_eq!(send("PUT", "users/u", repeated).status, 201);
+    assert_eq!(send("PUT", "users/u", repeated).status, 200);
     assert_eq!(
         send("GET", "users/u", json!({})).json()["roles"]
             .as_array()

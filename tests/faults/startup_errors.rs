@@ -65,7 +65,7 @@ fn port_in_use_error_names_the_flag_and_process() {
     let peers = ["--data-dir", &data, "--listen-peer-urls", "http://127.0.0.1:0"];
     Berth::new(etcd)
         .run(&[clients, peers].concat())
-        .assert_fails(&format!("--listen-client-urls {address}: process "));
+        .assert_fails(&format!("--listen-client-urls {address}: in use by process "));
     drop(holder);
 }
 
