@@ -159,7 +159,8 @@ async fn report_remaining_containers(engine: &EngineClient, name: &str) -> Outco
         sleep(POLL_INTERVAL).await;
     }
     eprint_line(&format!(
-        "{name} is drained, with {running} running that cannot move or belong to its own socket: berth -H cluster ps --filter node={name}"
+        "{name} is drained, with {running} running that cannot move or belong to its own socket, unless \
+         {name} has failed since its last report: berth -H cluster ps --filter node={name}"
     ));
     Ok(FAILED)
 }
