@@ -134,10 +134,11 @@ fn follow_continues_across_log_rotation() {
 fn a_reader_that_pauses_gets_every_line() {
     /// Far more lines than can be buffered for a client that is not reading.
     const LINES: usize = 40_000;
+    /// Less than one log file. The engine must open each file before the second rotation deletes it.
+    const BATCH: usize = 2_000;
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let count = format!("BEGIN {{ for (n = 1; n <= {LINES}; n++) printf \"%0100d\\n\", n }}");
-    let script = format!("until test -e /go; do sleep 0.1; done; busybox awk '{count}'");
+    let script = "until test -e /done; do sleep 0.1; done";
     let flags = [
         "run",
         "-d",
@@ -148,11 +149,23 @@ fn a_reader_that_pauses_gets_every_line() {
         "--log-opt",
         "max-file=2",
     ];
-    docker.ok(&[&flags[..], &["app", "sh", "-c", &script]].concat());
+    docker.ok(&[&flags[..], &["app", "sh", "-c", script]].concat());
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
-    until("a reader", TIMEOUT, || has_log_open(&bench).then_some(()));
-    docker.ok(&["exec", "-d", "box", "touch", "/go"]);
+    for start in (0..LINES).step_by(BATCH) {
+        until("a reader of the current file", TIMEOUT, || {
+            has_log_open(&bench).then_some(())
+        });
+        let count = format!("BEGIN {{ for (n = 1; n <= {BATCH}; n++) printf \"%0100d\\n\", {start} + n }}");
+        docker.ok(&[
+            "exec",
+            "box",
+            "sh",
+            "-c",
+            &format!("busybox awk '{count}' > /proc/1/fd/1"),
+        ]);
+    }
+    docker.ok(&["exec", "-d", "box", "touch", "/done"]);
     wait_for_container_exit(&bench, "box");
     let lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     let received: Vec<usize> = lines.map(|line| line.unwrap().parse().unwrap()).collect();
